@@ -3,7 +3,7 @@
 import { defined } from "../base/defined.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../base/errors.ts";
 import type { WorkerId } from "../base/ids.ts";
-import type { EngineReply, EngineReport } from "../base/models/engine-report.ts";
+import type { EngineReply, EngineReport, StartReport } from "../base/models/engine-report.ts";
 import { exportProblemOf } from "../base/models/export-problems.ts";
 import { holderLengthMax, type LeaseKind, type LeaseStatus, leaseDurationMaxMs } from "../base/models/leases.ts";
 import { formatDuration } from "../base/units.ts";
@@ -261,6 +261,14 @@ export class Leases {
    */
   reportEngine(report: EngineReport, options: CallOptions): Promise<EngineReply> {
     return this.#parts.masters.call(methods.reportEngine, report, { ...options, retryUnknown: true });
+  }
+
+  /**
+   * Reports how far an engine under plain `run` has got.
+   * @internal
+   */
+  async reportStart(report: StartReport, options: CallOptions): Promise<void> {
+    await this.#parts.masters.call(methods.reportStart, report, options);
   }
 
   /**

@@ -69,6 +69,7 @@ import type { LinkReview } from "./sync/link-review.ts";
 import type { RemovalCheck } from "./sync/removal-check.ts";
 import type { MasterLists } from "./workers/master-lists.ts";
 import type { EngineTable } from "./workloads/engine-table.ts";
+import type { StartTable } from "./workloads/start-table.ts";
 import type { WorkloadTable } from "./workloads/workload-table.ts";
 
 export type Services = {
@@ -111,6 +112,7 @@ export type Services = {
   readonly kubernetes: KubernetesReports;
   readonly workloads: WorkloadTable;
   readonly engines: EngineTable;
+  readonly starts: StartTable;
   readonly mountHealth: () => MountHealth[];
   readonly archiver: Archiver;
   readonly events: EventLog;
@@ -329,6 +331,10 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     reportEngine: read((report, context) =>
       services.engines.receive(report, services.leases.ownerOf(context), services.leases.teamOf(context)),
     ),
+    reportStart: read((report, context) => {
+      services.starts.receive(report, services.leases.ownerOf(context), services.leases.teamOf(context));
+      return {};
+    }),
     awaitAlias: read((request, context) => services.engines.awaitAlias(request, context.signal)),
     revokeLease: settled((request, context) => services.leases.revoke(request, context)),
 

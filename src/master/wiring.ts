@@ -58,6 +58,7 @@ import { LinkReview } from "./sync/link-review.ts";
 import { forgetStaleLinkNotes } from "./sync/stale-link-notes.ts";
 import { makeWorkers } from "./workers/make-workers.ts";
 import { EngineTable } from "./workloads/engine-table.ts";
+import { StartTable } from "./workloads/start-table.ts";
 import { WorkloadTable } from "./workloads/workload-table.ts";
 
 export type MasterParts = ReturnType<typeof makeMaster>;
@@ -153,12 +154,11 @@ export function makeMaster(context: MasterContext) {
     namespace.find(path) === undefined || namespace.intentAbove(path)?.kind === "remove";
   const filesOf = (version: ModelVersion) => models.earlier.filesOf(version);
   const aliases: AliasStore = new AliasStore({ ...state, isRemoved, filesOf }, mirror);
-  const engines = new EngineTable({
-    ...core,
-    aliases,
-    onChange: (model): void => rollouts.controller.noteChange(model),
-  });
+  const ofEngines = { ...core, aliases, onChange: (model: Path): void => rollouts.controller.noteChange(model) };
+  const engines = new EngineTable(ofEngines);
+  const starts = new StartTable(ofEngines);
   const rollouts = makeRollouts({
+    starts,
     ...core,
     ...models,
     aliases,
@@ -269,6 +269,7 @@ export function makeMaster(context: MasterContext) {
     layers,
     workloads,
     engines,
+    starts,
     follow,
     sites,
     state,
@@ -354,6 +355,7 @@ export function makeMaster(context: MasterContext) {
     follow.tracker,
     follow.follower,
     engines,
+    starts,
     rollouts.controller,
     replication.manager,
     housekeeping,

@@ -25,7 +25,7 @@ const masterMethods = {
     members serverInfo access changeAccess egressBudgets prices quotas siteReports sites followHome reportSite announceSite
     checkRelayPass unknownPaths`,
   read: `storedObject checkChain stat list watch open checkManifest location authorize confirm revision persist why job
-    watchJob models prepareLease reportEngine awaitAlias egress sharingScopes remainingCopies`,
+    watchJob models prepareLease reportEngine reportStart awaitAlias egress sharingScopes remainingCopies`,
   load: "pin replicas sync planLoad estimate load free cancelJob retryJob",
   write: `create complete abandon beginWrite renewWrite copyWrite commitWrite abortWrite mkdir symlink remove rename
     setAttributes ttl planPrune pruneVersions`,

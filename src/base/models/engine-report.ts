@@ -1,4 +1,4 @@
-/** An engine under `run --reload`, as it reports itself to the leader for one alias that it follows. */
+/** The reports of engines to the leader: for each alias that `run --reload` follows, and for a start under plain `run`. */
 
 import { Count, oneOf, type Static, Type, WorkerIdSchema } from "../schema.ts";
 import { LeaseIdSchema } from "./leases.ts";
@@ -14,6 +14,10 @@ export const engineLimits = {
   /** The leader answers `awaitAlias` after this time, even if the alias has not moved. A client repeats a request after 10 s. */
   aliasWaitMs: 7000,
   timingsMax: 64,
+  /** An engine under plain `run` has `stayed` if it runs for this long after its first answer. */
+  stayedMs: 60_000,
+  /** For how long after its last exit such an engine is reported. */
+  exitsShownMs: 3_600_000,
 } as const;
 
 export const PhaseTiming = Type.Object({
@@ -68,3 +72,20 @@ export const EngineReply = Type.Object({
   mayTest: Type.Optional(Type.Boolean()),
 });
 export type EngineReply = Static<typeof EngineReply>;
+
+/** How far a server under plain `run` has got, in ascending order. */
+export const startStages = ["started", "answered", "stayed"] as const;
+
+export const StartReport = Type.Object({
+  /** With `commit`, the version that it was given. */
+  path: Type.String({ maxLength: 4096 }),
+  commit: Type.String({ maxLength: 64 }),
+  /** The name by which it got that version, such as `prod`. */
+  alias: Type.String({ maxLength: 64 }),
+  worker: WorkerIdSchema,
+  /** A digest of its command line. */
+  command: Type.String({ maxLength: 64 }),
+  stage: oneOf(...startStages),
+  hasExited: Type.Boolean(),
+});
+export type StartReport = Static<typeof StartReport>;

@@ -2,7 +2,7 @@
 
 import { HeadpondError } from "../errors.ts";
 import { type Path, relativePath } from "../path.ts";
-import { Count, oneOf, PathSchema, type Static, TimeMs, Type } from "../schema.ts";
+import { Count, oneOf, PathSchema, type Static, TimeMs, Type, WorkerIdSchema } from "../schema.ts";
 import { backticked } from "../shell.ts";
 import { formatCount, formatDuration, parseDurationMs } from "../units.ts";
 import { Contents, ModelVersion, splitAlias, versionProperties } from "./aliases.ts";
@@ -145,6 +145,8 @@ export const RolloutRow = Type.Object({
   engines: Type.Optional(EngineCounts),
   /** The same by team, if a site had no room for all workloads. Only for callers that administer the model. */
   teams: Type.Optional(Type.Array(TeamEngines, { maxItems: rolloutLimits.siteTeamsMax })),
+  /** Engines under plain `run` that keep exiting on `serving`. One is on `worker`, and has served `good`. */
+  exiting: Type.Optional(Type.Object({ engines: Count, worker: WorkerIdSchema, good: ModelVersion })),
 });
 export type RolloutRow = Static<typeof RolloutRow>;
 
@@ -193,6 +195,8 @@ export const RolloutStatus = Type.Object({
   lastGood: Type.Optional(ModelVersion),
   /** For how much longer engines must run the served version until its automatic abort is disarmed. */
   armedMs: Type.Optional(Count),
+  /** With `--auto-abort`: describes the engines that keep exiting, and names the rollback. */
+  exiting: Type.Optional(Type.String()),
 });
 export type RolloutStatus = Static<typeof RolloutStatus>;
 

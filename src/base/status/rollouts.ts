@@ -77,6 +77,10 @@ export function checkRollouts({ rollouts, isRestored }: RolloutList): RolloutFin
 function stopped(rollout: RolloutStatus): Omit<RolloutFinding, "check">[] {
   const { state, cause, idleMs = 0, rows } = rollout;
   const message = describeState(rollout) ?? "";
+  if (rollout.exiting !== undefined) {
+    const remedy = "Check the engine's log. If the version is at fault, roll back: nothing aborts it by itself.";
+    return [{ code: "rollout-workload", state: "problem", message: rollout.exiting, remedy }];
+  }
   // A pool that is scaled to zero has no workers on purpose, and its policy says so. The others have findings of their own.
   if (state === "failed" && cause !== "no-workers" && cause !== "damaged" && cause !== "unlisted") {
     const remedy = "Repair the cause, publish a newer version, or run `headpond rollout abort` or `headpond rollback`.";

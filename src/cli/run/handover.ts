@@ -18,6 +18,7 @@ import type { Context } from "../core/context.ts";
 import type { HandedLoad } from "./early-start.ts";
 import { hubModeOf } from "./engine-environment.ts";
 import type { MirrorListener, MirrorPlan } from "./run-mirror.ts";
+import type { WatchedStart } from "./start-reports.ts";
 
 /** A lease that `run` has acquired. Acquiring it again with its key takes it over. */
 export type HandedLease = LeaseKey &
@@ -29,6 +30,7 @@ type Parts = {
   readonly leases: readonly HandedLease[];
   readonly mirror: MirrorPlan | undefined;
   readonly load: HandedLoad | undefined;
+  readonly watched: WatchedStart | undefined;
 };
 type Handover = Parts & { readonly enginePid: number; readonly listener: MirrorListener | undefined };
 

@@ -13,6 +13,7 @@ import { type Context, withCommonFlags } from "../core/context.ts";
 import { EngineProcesses } from "./engine-processes.ts";
 import { type HandedLease, helperCommand, readHandover } from "./handover.ts";
 import { type MirrorListener, type MirrorPlan, type RunMirror, startRunMirror } from "./run-mirror.ts";
+import { reportStart } from "./start-reports.ts";
 
 const pollMs = 200;
 const retryMs = 5000;
@@ -26,7 +27,7 @@ export function addLeaseHolder({ program }: Commands): void {
   withCommonFlags(command, { asksMasters: true });
   // A service manager signals all processes of a unit at once, and the engine may take a while to finish.
   command.serve(new AbortController().signal, async (context) => {
-    const { enginePid, runVariable, leases, mirror, listener, load } = readHandover();
+    const { enginePid, runVariable, leases, mirror, listener, load, watched } = readHandover();
     // The engine is logging to the same pipes.
     makePipesBlocking();
     const exit = new AbortController();
@@ -45,9 +46,10 @@ export function addLeaseHolder({ program }: Commands): void {
         killEngine,
         exited: exit.signal,
       });
+    const reporting = watched && reportStart(context, watched, exit.signal);
     await untilExited(context, engine);
     exit.abort();
-    await Promise.all([...held, served?.close(), arriving]);
+    await Promise.all([...held, served?.close(), arriving, reporting]);
   });
 }
 

@@ -44,6 +44,7 @@ import { detachSnapshot, readLaunch } from "./reload/engine-child.ts";
 import { withGate } from "./reload/gate.ts";
 import { sharesByName, withConfig, withoutAdapters } from "./reload/vllm-command.ts";
 import { RunDirectory } from "./run-directory.ts";
+import { type WatchedStart, watchedStart } from "./start-reports.ts";
 import { ModelProvider } from "./without-masters.ts";
 
 export function addRun(commands: Commands): void {
@@ -112,6 +113,7 @@ export function addRun(commands: Commands): void {
     let hub: Awaited<ReturnType<typeof prepareHub>> | undefined;
     let endpoint: string | undefined;
     let load: HandedLoad | undefined;
+    let watched: WatchedStart | undefined;
     try {
       models =
         launch === undefined ? [await provider.provide(await mainSource(start, word, isEarly))] : [...launch.models];
@@ -122,9 +124,10 @@ export function addRun(commands: Commands): void {
       const placed = { ...start, worker: await provider.worker };
       hub = await files.write((directory) => prepareHub(placed, [...models, ...versioned(models[0])], directory));
       ({ load } = models[0]);
+      if (launch === undefined) watched = watchedStart(placed, models[0]);
     } finally {
       // It also releases the leases if this process fails.
-      const handover = { runVariable, leases: start.leases, mirror: hub?.mirror, load };
+      const handover = { runVariable, leases: start.leases, mirror: hub?.mirror, load, watched };
       if (start.leases.length > 0 || hub?.mirror !== undefined)
         endpoint = await files.write((directory) => startLeaseHolder(context, directory, handover));
     }

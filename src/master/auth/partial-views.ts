@@ -138,8 +138,8 @@ export function shownRollout(
   const { series } = splitAlias(rollout.path);
   const isShown = (version: ModelVersion | undefined): boolean =>
     version === undefined || requester.may("read", version.path);
-  if (!requester.may("read", series) || !rollout.rows.every(({ serving, next }) => isShown(serving) && isShown(next)))
-    return undefined;
+  const versions = rollout.rows.flatMap(({ serving, next, exiting }) => [serving, next, exiting?.good]);
+  if (!requester.may("read", series) || !versions.every(isShown)) return undefined;
   const isAdmin = requester.may("admin", series);
   const rows = rollout.rows.map((row) => {
     const outdated = row.outdated.filter(({ version }) => isShown(version));

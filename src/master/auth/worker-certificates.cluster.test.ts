@@ -68,7 +68,7 @@ test("of all RPC methods, a worker certificate may call exactly these", () => {
     watch sync open location workers authorize confirm revision models aliases create complete abandon beginWrite
     renewWrite commitWrite abortWrite mkdir symlink remove setAttributes clusterStatus journalStatus serverInfo drains versions
     planLoad load jobs job watchJob leases prepareLease ttl rename persist admitLease admitSite admitRelayPass rollouts
-    reportEngine awaitAlias`;
+    reportEngine reportStart awaitAlias`;
   assert.deepEqual(
     callable({ name: "gpu", isNode: true, limitedTo: "worker" }).sort(),
     expected.trim().split(/\s+/).sort(),

@@ -151,6 +151,7 @@ describe("a master over HTTP", () => {
         "releaseReadLeases",
         "lookAtStores",
         "reportEngine",
+        "reportStart",
         "awaitAlias",
       ].includes(name);
       assert.equal(Object.hasOwn(document.paths, `/api/v1/rpc/${name}`), !isWorkers, name);

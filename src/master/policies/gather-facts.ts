@@ -47,6 +47,7 @@ export type FactSources = {
   readonly retention: Pick<Retention, "wasJustFreed">;
   readonly problems: LoadProblems;
   readonly workloads: { of(model: Path): readonly WorkloadRow[] };
+  readonly starts: { of: NonNullable<RolloutFacts["startsOf"]> };
   readonly driver: Pick<NameDriver, "errorOf" | "waitedMs">;
   /** For how long this leader has waited for the first report of the workloads. */
   readonly awaitedMs: () => number;
@@ -113,6 +114,7 @@ export function gatherFacts(sources: FactSources): RolloutFacts {
         ),
     workloadsOf: (series) =>
       sources.workloads.of(series).map((row) => ({ ...row, ageMs: row.ageMs ?? sources.awaitedMs() })),
+    startsOf: (name) => sources.starts.of(name),
     errorOf: (name) => driver.errorOf(name),
     waitedMs: (name, reason) => driver.waitedMs(name, reason),
   };

@@ -3,6 +3,7 @@
 import type { FileDescriptor } from "../../base/file.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import type { ModelVersion } from "../../base/models/aliases.ts";
+import type { StartReport } from "../../base/models/engine-report.ts";
 import type { HomeModel } from "../../base/models/home-state.ts";
 import type { LeaseStatus } from "../../base/models/leases.ts";
 import type { Area, PlacedWorker } from "../../base/models/placement.ts";
@@ -30,6 +31,15 @@ export type MeasuredLoad = {
 
 /** Summed over the target workers. `idleMs` is the time since a byte arrived. */
 export type Progress = { readonly bytesDone: number; readonly bytesTotal: number; readonly idleMs: number };
+
+/** One command line under plain `run`, on one worker. */
+export type EngineStarts = Pick<StartReport, "worker" | "stage"> & {
+  readonly team: string | undefined;
+  /** The version on which it has reached `stage`. */
+  readonly good: ModelVersion;
+  /** Its later starts in a row that have ended before that stage, and the time of the last. */
+  readonly exits?: { readonly version: ModelVersion; readonly count: number; readonly timeMs: number } | undefined;
+};
 
 /** What a site last said of one name. */
 export type SiteReport = {
@@ -108,6 +118,7 @@ export type RolloutFacts = {
   readonly leasesOf: (series: Path) => readonly LeaseStatus[];
   /** `ageMs`: since the controller confirmed the row, or since this leader began to wait for that. */
   readonly workloadsOf: (series: Path) => readonly (WorkloadRow & { readonly ageMs: number })[];
+  readonly startsOf?: (name: Path) => readonly EngineStarts[];
   /** Why the last transition of a name could not be journaled. */
   readonly errorOf: (name: Path) => string | undefined;
   /** For how long a name has waited with this reason. */

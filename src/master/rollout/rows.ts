@@ -7,6 +7,7 @@ import { isCounted, type OutdatedUse, type RolloutRow, rolloutLimits } from "../
 import { isRejectedIn, isSameVersion } from "../../base/models/version-identity.ts";
 import type { Path } from "../../base/path.ts";
 import { reportedText } from "../../base/status/site-reports.ts";
+import { exitingEngines } from "./exits.ts";
 import type { SiteReport } from "./facts.ts";
 import { isNewer } from "./holds.ts";
 import type { NameLoads } from "./name-loads.ts";
@@ -34,6 +35,7 @@ export function ownRow({ state, wait }: Step, names: readonly NameState[], loads
     isRejected: serving !== undefined && isRejected(serving),
     outdated: outdatedUses(state, names, isRejected, loads),
     ...defined({ serving, next: next?.to ?? wait?.to, reason: wait && reportedText(wait.reason) }),
+    ...defined({ exiting: exitingEngines(state, loads) }),
     ...(workloads.length > 0 && {
       workloads,
       engines: evidenceOf([{ workloads: workloads.filter(isCounted) }]).engines,
@@ -64,6 +66,7 @@ export function siteRow(
     outdated: row?.outdated ?? [],
     isRejected: serving !== undefined && isRejected(serving),
     ...defined({ serving, workloads: row?.workloads, engines: row?.engines }),
+    ...(silence === undefined && defined({ exiting: row?.exiting })),
     ...(isBehind && !isStill && { maySwitch: true }),
   };
   if (silence !== undefined)

@@ -77,7 +77,9 @@ export function openRollouts(verdicts: readonly Verdict[], loads: NameLoads): Op
         .filter(({ state }) => state.isFromHome === true)
         .map((name) => ({ path: pathOf(name.state), row: ownRow(name, states, loads) }));
     })
-    .filter(({ row }) => row.state !== "current" || row.outdated.length > 0 || row.workloads !== undefined);
+    .filter(
+      ({ row }) => row.state !== "current" || row.outdated.length > 0 || (row.workloads ?? row.exiting) !== undefined,
+    );
   const loading = verdicts
     .flatMap(({ policies }) => policies)
     .flatMap(({ decision }) => {
@@ -117,5 +119,10 @@ function hasOpenWorkloads({ workloads = [] }: RolloutRow): boolean {
 }
 
 function rankOf(row: RolloutRow): number {
-  return [hasOpenWorkloads(row), row.state !== "current", row.outdated.length > 0, true].indexOf(true);
+  return [
+    hasOpenWorkloads(row),
+    row.state !== "current" || row.exiting !== undefined,
+    row.outdated.length > 0,
+    true,
+  ].indexOf(true);
 }

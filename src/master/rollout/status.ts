@@ -7,6 +7,7 @@ import { isCounted, type Rejection, type RolloutRow, type RolloutStatus } from "
 import { isRejectedIn } from "../../base/models/version-identity.ts";
 import type { Path } from "../../base/path.ts";
 import { lastGoodOf } from "./commands.ts";
+import { describeExiting } from "./exits.ts";
 import { timeLeftMs, wavesOf } from "./gates.ts";
 import type { NameLoads } from "./name-loads.ts";
 import { isUsable } from "./names.ts";
@@ -60,12 +61,13 @@ export function statusOf(step: Step, names: readonly NameState[], loads: NameLoa
       ? { version: serving, ...observe(state, serving, plan, own.workloads ?? [], facts.nowMs).judgement }
       : undefined;
   const inWaves = isFollowed ? judgementInWaves(state, plan, facts.nowMs) : undefined;
+  const exiting = plan?.gates.autoAbort === true ? describeExiting(state, rows) : undefined;
   return {
     path,
     // A rollout that advances may be the remedy, and its callers wait for it.
     ...(store.defect !== undefined && wait === undefined
       ? { state: "failed", cause: "damaged", reason: store.defect }
-      : unlessUnpolled(summaryOf(step, rows, served), plan && facts.unpolledOf?.(series))),
+      : unlessFaulty(summaryOf(step, rows, served), exiting, plan && facts.unpolledOf?.(series))),
     ...store,
     ...defined({ serving, next: next?.to ?? wait?.to, previous: rollbackTarget(state, isRejected, loads), pausedBy }),
     ...positionOf(state),
@@ -74,6 +76,7 @@ export function statusOf(step: Step, names: readonly NameState[], loads: NameLoa
       rollingOut: abortable(step)[0],
       startedMs: (ofPolicy(next) ?? finishing)?.startedMs,
       aborted: lastAbortOf(step),
+      exiting,
       judgement: inWaves ?? served,
       lastGood: lastGoodOf(state, {
         isUsable: (each) => isUsable(each, state, names, loads),
@@ -148,9 +151,15 @@ function summaryOf({ state, wait, ending }: Step, rows: readonly RolloutRow[], s
     : { state: "progressing", cause: "sites", reason };
 }
 
-/** A newer version may be waiting in the store. */
-function unlessUnpolled(summary: Summary, unpolled: { readonly directory: Path } | undefined): Summary {
-  if (summary.state !== "complete" || unpolled === undefined) return summary;
+/** `unpolled`: a newer version may be waiting in the store. */
+function unlessFaulty(
+  summary: Summary,
+  exiting: string | undefined,
+  unpolled: { readonly directory: Path } | undefined,
+): Summary {
+  if (summary.state !== "complete") return summary;
+  if (exiting !== undefined) return { state: "failed", cause: "engines-exit", reason: exiting };
+  if (unpolled === undefined) return summary;
   const reason = `new versions cannot be found, because ${unpolled.directory} cannot be listed: see \`headpond why\``;
   return { state: "failed", cause: "unlisted", reason };
 }

@@ -43,6 +43,6 @@ export function markedRow(row: RolloutRow | undefined, teams: VerdictTeams): Rol
   };
 }
 
-function counts(team: string | undefined, teams: VerdictTeams): boolean {
+export function counts(team: string | undefined, teams: VerdictTeams): boolean {
   return teams === undefined || team === undefined || team === "" || team === severalTeams || teams.includes(team);
 }

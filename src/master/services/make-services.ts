@@ -63,6 +63,7 @@ import type { StateParts } from "../state/make-state.ts";
 import type { LinkReview } from "../sync/link-review.ts";
 import type { WorkerParts } from "../workers/make-workers.ts";
 import type { EngineTable } from "../workloads/engine-table.ts";
+import type { StartTable } from "../workloads/start-table.ts";
 import type { WorkloadTable } from "../workloads/workload-table.ts";
 import type { AbsentWorkers } from "./absent-workers.ts";
 import { Activity } from "./activity.ts";
@@ -133,6 +134,7 @@ export type Components = {
   readonly uses: RecordedUses;
   readonly workloads: WorkloadTable;
   readonly engines: EngineTable;
+  readonly starts: StartTable;
   readonly forgotten: ForgottenWorkers;
   readonly quotas: Quotas;
   readonly deleted: DeletedCopies;
@@ -490,6 +492,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     kubernetes,
     workloads: parts.workloads,
     engines: parts.engines,
+    starts: parts.starts,
     mountHealth: health,
     archiver,
     activity,

@@ -280,13 +280,15 @@ function isUnsettled(status: RolloutStatus): boolean {
     status.aborted !== undefined ||
     status.armedMs !== undefined ||
     describeLaggards(status).length > 0 ||
-    (status.defect ?? status.warning) !== undefined
+    (status.defect ?? status.warning ?? status.exiting) !== undefined
   );
 }
 
 /** Whether only an event can unsettle it. A lease on a rejected version, and the silence of a workload, are no events. */
 function isAtRest(status: RolloutStatus): boolean {
-  return !isUnsettled(status) && status.rejected.length === 0 && status.rows.every((row) => !row.workloads);
+  return (
+    !isUnsettled(status) && status.rejected.length === 0 && status.rows.every((row) => !row.workloads && !row.exiting)
+  );
 }
 
 function rejectedCount({ rows }: RolloutStatus): number {

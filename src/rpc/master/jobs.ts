@@ -4,7 +4,7 @@ import type { Static } from "typebox";
 import { TeamName } from "../../base/auth/quotas.ts";
 import { DrainStatus } from "../../base/cluster.ts";
 import { JobStatus, LoadPlan } from "../../base/jobs.ts";
-import { EngineReply, EngineReport } from "../../base/models/engine-report.ts";
+import { EngineReply, EngineReport, StartReport } from "../../base/models/engine-report.ts";
 import { LoadEstimate } from "../../base/models/estimate.ts";
 import { LeaseIdSchema, LeaseStatus } from "../../base/models/leases.ts";
 import { ModelStatus } from "../../base/models/model-status.ts";
@@ -217,4 +217,6 @@ export const jobMethods = {
     }),
     Type.Object({ tag: Type.String() }),
   ),
+  /** For plain `run`. */
+  reportStart: unary(notOverHttp, StartReport, Type.Object({})),
 };

@@ -191,6 +191,7 @@ export const jobRules: RulesOf<typeof jobMethods> = {
   },
   // workloads/engine-table.ts also requires a lease of the caller.
   reportEngine: { ...to("read"), audit: "quiet", workerCertificate: "allow", aliases: "ignore" },
+  reportStart: { ...to("read"), audit: "quiet", workerCertificate: "allow", aliases: "ignore" },
   awaitAlias: { ...to("read"), audit: "quiet", workerCertificate: "allow", aliases: "ignore" },
   // services/leases.ts checks the lease's owner and path.
   revokeLease: { ...member, audit: "change", workerCertificate: "deny", aliases: "ignore" },
