@@ -197,6 +197,8 @@ export const RolloutStatus = Type.Object({
   armedMs: Type.Optional(Count),
   /** With `--auto-abort`: describes the engines that keep exiting, and names the rollback. */
   exiting: Type.Optional(Type.String()),
+  /** Names a version that was written last, but is not rolled out because of its name. */
+  ignoredRun: Type.Optional(Type.String()),
 });
 export type RolloutStatus = Static<typeof RolloutStatus>;
 

@@ -29,7 +29,7 @@ export function checkRollouts({ rollouts, isRestored }: RolloutList): RolloutFin
   // The names of a model share their rejected versions and its leases.
   const said = new Set<string>();
   const findings = rollouts.flatMap((rollout): RolloutFinding[] => {
-    const { path, state, aborted, defect } = rollout;
+    const { path, state, aborted, defect, ignoredRun } = rollout;
     const reason = describeState(rollout) ?? "";
     const about = { check: `rollout ${path}`, state: "warning" } as const;
     const uses = describeRejectedUses(rollout).filter((message) => {
@@ -47,6 +47,10 @@ export function checkRollouts({ rollouts, isRestored }: RolloutList): RolloutFin
       state: "problem",
       remedy: "Restore the file in the store, or publish a new version.",
     } as const;
+    const ignored = {
+      code: "version-ignored",
+      remedy: "If it is from a new run, move the old run's versions out of the model's directory. Otherwise remove it.",
+    };
     const change = describeOverwrite(rollout);
     return [
       ...stopped(rollout).map((finding) => ({ ...about, ...finding })),
@@ -63,6 +67,7 @@ export function checkRollouts({ rollouts, isRestored }: RolloutList): RolloutFin
       ...(change === undefined
         ? []
         : [{ ...about, ...(defect === undefined ? overwritten : damaged), message: change }]),
+      ...(ignoredRun === undefined ? [] : [{ ...about, ...ignored, message: ignoredRun }]),
       ...uses.map((message) => ({ ...about, code: "rejected-in-use", message, remedy })),
       ...(isHeld ? [{ ...about, code: "rollout-held", message: reason }] : []),
     ];

@@ -236,7 +236,8 @@ function showRollouts({ output }: Context, rollouts: readonly RolloutStatus[]): 
     if (judgement !== undefined) output.line(`  ${judgement}`);
     if (aborted !== undefined) output.line(`  ${describeAbort(path, aborted)}`);
     const change = cause === "damaged" ? undefined : describeOverwrite(rollout);
-    for (const note of [change, rollout.exiting]) if (note !== undefined && note !== reason) output.line(`  ${note}`);
+    for (const note of [change, rollout.exiting, rollout.ignoredRun])
+      if (note !== undefined && note !== reason) output.line(`  ${note}`);
     for (const { site, outdated, workloads = [], ...row } of own) {
       const isNews =
         row.reason !== undefined && !reason.includes(row.reason) && row.state !== "loading" && row.state !== "waiting";

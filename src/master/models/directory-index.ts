@@ -13,6 +13,7 @@ import { belongsToModel } from "../../base/models/model-files.ts";
 import { isNumberedDirectory, roleOf } from "../../base/models/model-roots.ts";
 import {
   compareVersionKeys,
+  compareVersionNames,
   isOrderedName,
   isVersionName,
   positionOfVersion,
@@ -33,6 +34,8 @@ export type Listing = {
    */
   readonly versions: ReadonlyMap<string, readonly string[]>;
   readonly versionCount: number;
+  /** The version directory that was created last, if a version with a later name was there before. It may be gone. */
+  readonly latecomer?: string | undefined;
   /** The other subdirectories. */
   readonly others: ReadonlySet<string>;
   /** The names of the files that have a role (`roleOf`), by that role. */
@@ -134,12 +137,14 @@ export class DirectoryIndex {
     const { namespace, slices } = this.#deps;
     const listing = emptyListing();
     const keys: VersionKey[] = [];
+    let last: FileStatus | undefined;
     function* children(): Generator<FileStatus> {
       for (const page of namespace.children(directory, { limit: pageRows })) yield* page;
     }
     await slices.forEach(children(), (child) => {
       if (isVersion(child)) keys.push(versionKey(baseName(child.path)));
       else addOther(listing, child);
+      if (isVersion(child) && child.inodeId > (last?.inodeId ?? 0)) last = child;
     });
     await slices.forEach(keys.length === 0 ? listing.others : [], (name) => {
       if (!isNumberedDirectory(joinPath(directory, name), this.#deps.hubRoot)) return;
@@ -149,7 +154,7 @@ export class DirectoryIndex {
     const versions = new Map<string, string[]>();
     const sorted = await slices.sorted(keys, compareVersionKeys);
     await slices.forEach(sorted, ({ name, scheme }) => appendTo(versions, scheme, name));
-    return { ...listing, versions, versionCount: keys.length };
+    return { ...listing, versions, versionCount: keys.length, latecomer: last && this.#ifLate(last, versions) };
   }
 
   #update(entry: Entry, path: Path, isNamed: boolean): void {
@@ -173,7 +178,17 @@ export class DirectoryIndex {
         isPresent ? names.toSpliced(at, 0, name) : names.toSpliced(at, 1),
       ),
       versionCount: listing.versionCount + (isPresent ? 1 : -1),
+      ...(isPresent && { latecomer: this.#ifLate(child, listing.versions) }),
     };
+  }
+
+  #ifLate({ path, createdMs }: FileStatus, versions: Listing["versions"]): string | undefined {
+    const name = baseName(path);
+    const newest = versions.get(schemeOf(name))?.at(-1) ?? name;
+    const rival = this.#deps.namespace.find(joinPath(parentPath(path) as Path, newest));
+    return rival !== undefined && rival.createdMs < createdMs && compareVersionNames(name, newest) < 0
+      ? name
+      : undefined;
   }
 }
 

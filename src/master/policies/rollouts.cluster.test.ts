@@ -5,6 +5,7 @@ import { afterEach, describe, it } from "node:test";
 import type { Policy } from "../../base/models/policies.ts";
 import { rolloutLimits } from "../../base/models/rollouts.ts";
 import { versionBefore } from "../../base/models/version-identity.ts";
+import { checkRollouts } from "../../base/status/rollouts.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { addHook, type MadeUpWorld, signingSecret, startHooked } from "../../testing/fixtures/hooks.ts";
 import { eventually, FakeWorker, type TestMaster } from "../../testing/fixtures/master.ts";
@@ -101,6 +102,35 @@ for (const mount of ["/models", "/m"]) {
       const { models } = await test.client.call(methods.models, { path: chat });
       assert.deepEqual(models.find(({ path }) => path.endsWith("1100"))?.aliases, ["prod"]);
     });
+
+    for (const count of [1, 30]) {
+      it(`names a new run that ${count} older checkpoints outrank, until the alias is set`, async () => {
+        await begin({});
+        const old = Array.from({ length: count }, (_, i) => `checkpoint-${700 + i}`);
+        const write = (name: string, file: string, content: Uint8Array, hours: number) =>
+          test.memory.put(`acme/chat/${name}/${file}`, Buffer.from(content), { modifiedMs: hours * 3_600_000 });
+        const findings = async () => {
+          await sync();
+          return checkRollouts(await test.client.call(methods.rollouts, { isUnsettled: true }));
+        };
+        for (const name of ["checkpoint-600", ...old]) write(name, "model.safetensors", sound, 1);
+        await reaches(old.at(-1) ?? "");
+        write("checkpoint-600", "README.md", Buffer.from("notes"), 3);
+        await eventually("housekeeping is no new run", async () => (await findings()).length === 0);
+        write("checkpoint-100", "model.safetensors", safetensors([2000]), 2);
+        await eventually("it is named", async () => (await findings()).length > 0);
+        await failOver();
+        await eventually("it is still named", async () => (await findings()).length > 0);
+        const [{ code, state, message = "" } = {}] = await findings();
+        assert.deepEqual([code, state], ["version-ignored", "warning"]);
+        assert.match(message, /^checkpoint-100 was written after checkpoint-7\d\d, but is not rolled out/);
+        await setAlias("checkpoint-100");
+        assert.deepEqual(
+          (await findings()).filter((each) => each.code === code),
+          [],
+        );
+      });
+    }
 
     it("does not take a trainer's first temporary directory for the model", async () => {
       await begin({});

@@ -44,6 +44,8 @@ export async function visitedVersions(facts: SeriesFacts): Promise<Set<string>> 
     const own = published.filter(({ path }) => path !== series && matches(path));
     const ready = own.filter((each) => (owner === undefined ? each.readyMs : readyMsFor(each, policy)) !== undefined);
     for (const { path } of [...ready.slice(-keep), ...own.slice(-1)]) visited.add(baseName(path));
+    // It may be the first of a new training run, which the rollout's status names.
+    if (listing.latecomer !== undefined && facts.hasSpares) visited.add(listing.latecomer);
     for (const names of listing.versions.values()) {
       let count = 0;
       let hasEnded = false;

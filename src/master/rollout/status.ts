@@ -3,9 +3,10 @@
 import { defined } from "../../base/defined.ts";
 import { type ModelVersion } from "../../base/models/aliases.ts";
 import { type Judgement } from "../../base/models/engine-counts.ts";
+import { homeOwner } from "../../base/models/policies.ts";
 import { isCounted, type Rejection, type RolloutRow, type RolloutStatus } from "../../base/models/rollouts.ts";
 import { isRejectedIn } from "../../base/models/version-identity.ts";
-import type { Path } from "../../base/path.ts";
+import { baseName, type Path } from "../../base/path.ts";
 import { lastGoodOf } from "./commands.ts";
 import { describeExiting } from "./exits.ts";
 import { timeLeftMs, wavesOf } from "./gates.ts";
@@ -14,9 +15,10 @@ import { isUsable } from "./names.ts";
 import { type Plan, planOf } from "./plan.ts";
 import { locate, rollbackTarget } from "./returns.ts";
 import { ownRow, siteRow } from "./rows.ts";
-import { isRestored, type NameState, ofPolicy, pathOf, rejectedBy } from "./state.ts";
+import { isRestored, isUnnamed, type NameState, ofPolicy, pathOf, rejectedBy } from "./state.ts";
 import { storeFindings } from "./store-changes.ts";
 import { markedRow } from "./verdict-teams.ts";
+import { overtakenVersion } from "./version-order.ts";
 import { type Cause, meanings, type Step } from "./waits.ts";
 import { isArmed, observe } from "./watch.ts";
 import { judgeReleased } from "./waves.ts";
@@ -77,6 +79,7 @@ export function statusOf(step: Step, names: readonly NameState[], loads: NameLoa
       startedMs: (ofPolicy(next) ?? finishing)?.startedMs,
       aborted: lastAbortOf(step),
       exiting,
+      ignoredRun: (isUpload ? names.filter(isUnnamed) : [state]).flatMap((each) => ignoredRuns(each, loads))[0],
       judgement: inWaves ?? served,
       lastGood: lastGoodOf(state, {
         isUsable: (each) => isUsable(each, state, names, loads),
@@ -89,6 +92,16 @@ export function statusOf(step: Step, names: readonly NameState[], loads: NameLoa
     rejected,
     rows,
   };
+}
+
+/** Home chooses the versions of a site. */
+function ignoredRuns(state: NameState, loads: NameLoads): string[] {
+  return loads.driving(state).flatMap(({ versions, latest, governing }) => {
+    const later = latest && governing?.rule.policy.owner !== homeOwner && overtakenVersion(versions, latest);
+    if (!later) return [];
+    const [newer, older] = [baseName(later.path), baseName(latest.path)];
+    return `${newer} was written after ${older}, but is not rolled out, because its name comes first`;
+  });
 }
 
 function judgementInWaves({ next }: NameState, plan: Plan | undefined, nowMs: number): RolloutStatus["judgement"] {

@@ -3,6 +3,7 @@
  * versions whose names have no certain place in the order, and versions that lack files of the one before. Pure.
  */
 
+import { isModelWeights } from "../../base/models/model-files.ts";
 import { requirementsOf } from "../../base/models/uploads.ts";
 import { hasSameContents } from "../../base/models/version-identity.ts";
 import { compareVersionNames, isOrderedName, schemeOf, stemOf, versionOrder } from "../../base/models/version-names.ts";
@@ -17,6 +18,9 @@ export type OrderContext = {
   /** The requirements of the last published version, in case it has been deleted. */
   readonly required: readonly string[];
 };
+
+/** Uploads that overlap may finish out of order by this much. */
+export const overlapMaxMs = 60_000;
 
 /** Ignored versions first, then the others with the newest last. */
 export function arrangeVersions(versions: readonly Version[], context: OrderContext): Version[] {
@@ -40,6 +44,20 @@ export function compareVersions(a: Version, b: Version): number {
 
 export function modifiedMsOf({ files }: Pick<Version, "files">): number {
   return files.reduce((latest, { modifiedMs }) => Math.max(latest, modifiedMs), 0);
+}
+
+/**
+ * The version whose weights were written last, if its name puts it before `latest` and no alias has served it: the
+ * checkpoint of a run that has restarted its step count. Other files change through housekeeping.
+ */
+export function overtakenVersion(versions: readonly Version[], latest: Version): Version | undefined {
+  const writtenMs = ({ files }: Version): number =>
+    modifiedMsOf({ files: files.filter(({ path }) => isModelWeights(path)) });
+  const whole = versions.filter((each) => each.isCurrent && each.waits === undefined && isNamed(each));
+  const last = whole.reduce((a, b) => (writtenMs(b) > writtenMs(a) ? b : a), latest);
+  const isOlder = isNamed(latest) && compareVersions(last, latest) < 0;
+  const isKnown = last.isAliased || (last.leftMs ?? last.rejection) !== undefined;
+  return isOlder && !isKnown && writtenMs(last) > writtenMs(latest) + overlapMaxMs ? last : undefined;
 }
 
 export function namesOf({ path, files }: Pick<Version, "path" | "files">): string[] {

@@ -30,7 +30,7 @@ import type { TreeFiles } from "../models/tree-files.ts";
 import type { Model } from "../models/unit-scan.ts";
 import type { AliasStore } from "../policies/alias-store.ts";
 import type { VersionCheck } from "../policies/version-check.ts";
-import { modifiedMsOf } from "../rollout/version-order.ts";
+import { modifiedMsOf, overlapMaxMs } from "../rollout/version-order.ts";
 import type { BegunDeletions } from "./begun-deletions.ts";
 import type { VersionDependents } from "./version-dependents.ts";
 import type { VersionLinks } from "./version-links.ts";
@@ -47,8 +47,6 @@ const listingsAtOnce = 16;
 const verifiedMax = 16;
 /** An incomplete version counts as being uploaded for this long after its last file. */
 const uploadPauseMaxMs = 3_600_000;
-/** Uploads that overlap may finish out of order by this much. */
-const overlapMaxMs = 60_000;
 
 export type PruningDependencies = {
   readonly leadership: Leadership;

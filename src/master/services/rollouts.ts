@@ -280,7 +280,7 @@ function isUnsettled(status: RolloutStatus): boolean {
     status.aborted !== undefined ||
     status.armedMs !== undefined ||
     describeLaggards(status).length > 0 ||
-    (status.defect ?? status.warning ?? status.exiting) !== undefined
+    (status.defect ?? status.warning ?? status.exiting ?? status.ignoredRun) !== undefined
   );
 }
 
