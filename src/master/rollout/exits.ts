@@ -10,7 +10,6 @@ import { crashesMax } from "../../base/models/standings.ts";
 import { isSameOrChanged } from "../../base/models/version-identity.ts";
 import type { Path } from "../../base/path.ts";
 import { backticked } from "../../base/shell.ts";
-import { formatCount } from "../../base/units.ts";
 import type { EngineStarts } from "./facts.ts";
 import type { NameLoads } from "./name-loads.ts";
 import { labelOf, type NameState, pathOf } from "./state.ts";
@@ -65,8 +64,8 @@ export function describeExiting(state: NameState, rows: readonly RolloutRow[]): 
     rows.find((row) => row.exiting && isSameOrChanged(row.serving, state.serving, state.series)) ?? {};
   if (exiting === undefined || serving === undefined) return undefined;
   const [version, good] = [versionText(pathOf(state), serving), versionText(pathOf(state), exiting.good)];
-  const engines = `${formatCount(exiting.engines, "engine")} under \`headpond run\` that served ${good}`;
+  const engines = `engines under \`headpond run\` that served ${good} keep exiting on ${version}`;
   const where = `worker ${exiting.worker}${site === undefined ? "" : ` of site ${site}`}`;
   const rollback = backticked`headpond rollback ${labelOf(state)} --to ${good}`;
-  return `${version} keeps ending ${engines}, e.g. on ${where}: to go back, run ${rollback}`;
+  return `${engines} (${exiting.engines}, e.g. on ${where}): to go back, run ${rollback}`;
 }

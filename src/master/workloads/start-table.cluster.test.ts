@@ -59,14 +59,14 @@ test("doctor names the rollback while an engine keeps exiting, also after a fail
   assert.deepEqual(await problems(), []);
   await exit("server", "v2", "started");
   const expected = [
-    "v2 keeps ending 1 engine under `headpond run` that served v1, e.g. on worker w1: to go back, run `headpond rollback acme/chat@prod --to v1`",
+    "engines under `headpond run` that served v1 keep exiting on v2 (1, e.g. on worker w1): to go back, run `headpond rollback acme/chat@prod --to v1`",
   ];
   assert.deepEqual(await problems(), expected);
   const [status] = (await list()).rollouts;
   assert.deepEqual([status?.state, status?.serving?.path, status?.rejected], ["failed", `${chat}/v2`, []]);
 
   await govern({});
-  assert.deepEqual(await problems(), []);
+  await eventually("it needs --auto-abort", async () => (await problems()).length === 0);
   await govern({ autoAbort: true });
   await eventually(
     "it is journaled",
@@ -103,7 +103,7 @@ test("the finding ends when the engine recovers, or as many others work", async 
     await exit(command, "v1", "answered");
     await exit(command, "v2", "started", 3);
   }
-  assert.match((await problems()).join(), /2 engines/);
+  assert.match((await problems()).join(), /\(2, /);
   await exit("a", "v2", "answered");
   assert.deepEqual(await problems(), []);
 });
