@@ -68,7 +68,10 @@ export function addCerts({ program, signal }: Commands): void {
   })
     .argument("[names...]", "Host names and IP addresses (default: those of this machine)")
     .option("--dir <directory>", "Directory of the CA, and for the new files", directoryDefault)
-    .option("--role <role>", "master (full access), worker (no administration) or client (default: master)")
+    .option(
+      "--role <role>",
+      "master (full access), worker (no administration) or client (default: that of the replaced certificate, else master)",
+    )
     .option("--client", "Same as --role client. People and programs need none: give them ca.pem and a token")
     .option("--days <count>", "Validity in days", String(certificateDays))
     .run(signal, async (context, flags, given: readonly string[]) => issueFiles(context, flags, given));
@@ -105,15 +108,14 @@ async function issueFiles(
 ): Promise<number> {
   const directory = String(flags["dir"]);
   const days = parseDays(flags["days"]);
-  const role =
-    parseRole(flags["role"], ["master", "worker", "client"]) ?? (flags["client"] === true ? "client" : "master");
-  if (flags["client"] === true && role !== "client")
-    throw new HeadpondError("invalid", `--client contradicts --role ${role}`);
-  if (role === "client" && given.length === 0)
+  const named =
+    parseRole(flags["role"], ["master", "worker", "client"]) ?? (flags["client"] === true ? "client" : undefined);
+  if (flags["client"] === true && named !== "client")
+    throw new HeadpondError("invalid", `--client contradicts --role ${named}`);
+  if (named === "client" && given.length === 0)
     throw new HeadpondError("invalid", "--client needs a name: that of the user or program");
   const wanted = given.length > 0 ? given : namesOfThisMachine();
-  const names = role === "client" ? wanted : [...new Set([...wanted, ...ownNames])];
-  const [first = ""] = names;
+  const [first = ""] = [...wanted, ...ownNames];
   // File systems may ignore case.
   if (first.toLowerCase() === "ca") {
     throw new HeadpondError("invalid", `a certificate named ${first} would overwrite the CA's files: use another name`);
@@ -121,22 +123,31 @@ async function issueFiles(
   const ca = join(directory, "ca.pem");
   const authority = readAuthority(directory);
   const { issue } = await import("../../io/tls/authority.ts");
-  const issued = await issue(authority, { names, use: role, nowMs: context.clock.wallMs(), days });
   const at = join(directory, first.replaceAll("*", "_").replaceAll(":", "-"));
   const certificate = `${at}.pem`;
   const key = `${at}.key`;
+  const role = named ?? roleIn(certificate);
+  const names = role === "client" ? wanted : [...new Set([...wanted, ...ownNames])];
+  const issued = await issue(authority, { names, use: role, nowMs: context.clock.wallMs(), days });
   writePair({ certificate, key }, issued);
   const [known] = certificatesIn(certificate, issued.certificate);
   const expires = known?.validToDate.toISOString() ?? "";
   const use: Row["use"] = role === "master" ? "part" : role;
   context.output.result({ ca, certificate, key, names, use, expires }, () => {
-    context.output.line(`${certificate}, ${key}: for ${names.join(", ")}, until ${expires.slice(0, 10)}`);
+    context.output.line(`${certificate}, ${key}: for ${names.join(", ")}, as a ${role}, until ${expires.slice(0, 10)}`);
     context.output.line("in the configuration, with the paths that the files have there:");
     const section = { ca, certificate, key };
     const settings = Object.entries(section).map(([name, path]) => `${name}: ${resolve(path)}`);
     context.output.line(`tls: { ${settings.join(", ")} }`);
   });
   return 0;
+}
+
+/** A renewal must not give a worker or a client the access of a master. */
+function roleIn(file: string): "master" | "worker" | "client" {
+  const [present] = existsSync(file) ? certificatesIn(file, readText(file)) : [];
+  const use = present && describe(file, present, 0).use;
+  return use === "worker" || use === "client" ? use : "master";
 }
 
 type Row = {
