@@ -116,7 +116,7 @@ export function budgetRefusal(
   return (
     `budget ${budget.name}: ${formatAmount(budget, spent)} of ${formatAmount(budget, budget.limit)} are spent in ` +
     `${periodName(budget.per, sinceMs)}${set}, the next read may take ${formatAmount(budget, needed)}; it resets at ${new Date(untilMs).toISOString().slice(0, 16)}Z. To continue ` +
-    `sooner, raise the limit (${shell`headpond egress budget set ${budget.name} --limit ...`})`
+    `sooner, raise the limit (${shell`headpond egress budget set ${budget.name} --patch --limit ...`})`
   );
 }
 

@@ -6,8 +6,11 @@ import { formatAmount, parseBudgetLimit } from "../../base/egress/budget.ts";
 import { parseLocationPattern } from "../../base/egress/price-input.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { parsePath } from "../../base/path.ts";
+import { shellWord } from "../../base/shell.ts";
 import { leaf } from "../core/command.ts";
 import type { Output } from "../core/output.ts";
+
+const defaults = { per: "month", path: "/", from: "*", to: "*", hard: false, readers: "continue" };
 
 export function addEgressBudget(egress: Command, signal: AbortSignal): void {
   const budget = egress.command("budget").description("Limit the volume or cost of traffic between locations");
@@ -20,25 +23,34 @@ export function addEgressBudget(egress: Command, signal: AbortSignal): void {
   leaf(
     budget,
     "set",
-    "Create or replace a budget",
+    "Create, replace or change a budget",
     "headpond egress budget set eu --limit '$500' --to 'aws/eu-*' --hard",
     { details: "A budget only warns when it is spent, unless --hard is set." },
   )
     .argument("<name>", "Name of the budget")
     .requiredOption("--limit <amount>", "Limit in dollars or bytes, e.g. '$500' or 10TB")
-    .option("--per <period>", "Period in UTC: day or month", "month")
-    .option("--path <path>", "Count only traffic for files at or below this path", "/")
-    .option("--from <place>", "Source location, e.g. aws/us-east-1, aws/* or internet", "*")
-    .option("--to <place>", "Destination location, in the same form as --from", "*")
+    .option("--patch", "Change only the given options of an existing budget, and keep the others")
+    .option("--per <period>", "Period in UTC: day or month (default: month)")
+    .option("--path <path>", "Count only traffic for files at or below this path (default: /)")
+    .option("--from <place>", "Source location, e.g. aws/us-east-1, aws/* or internet (default: *)")
+    .option("--to <place>", "Destination location, in the same form as --from (default: *)")
     .option("--hard", "Pause loads when the budget is spent")
     .option(
       "--readers <policy>",
-      "With --hard, how to treat reads when the budget is spent: continue or refuse",
-      "continue",
+      "With --hard, how to treat reads when the budget is spent: continue or refuse (default: continue)",
     )
     .run(signal, async (context, flags, name: string) => {
-      const wanted = budgetOf(name, flags);
+      const before = (await context.client().egress.budgets({ signal })).find((each) => each.name === name);
+      if (flags["patch"] === true && before === undefined)
+        throw new HeadpondError("not-found", `there is no budget ${name}: create it without --patch`);
+      const wanted = budgetOf(name, { ...(flags["patch"] === true ? before : defaults), ...flags });
       const status = await context.client().egress.setBudget(wanted, { signal });
+      const reset = (Object.keys(defaults) as (keyof typeof defaults)[]).flatMap((option) => {
+        if (before === undefined || option in flags || before[option] === wanted[option]) return [];
+        return option === "hard" ? "--hard" : `--${option} ${shellWord(before[option])}`;
+      });
+      if (reset.length > 0)
+        context.output.note(`this removes from the budget: ${reset.join(", ")}; --patch keeps options`);
       context.output.result(status, () => showBudgets(context.output, [status]));
     });
   leaf(budget, "rm", "Remove a budget", "headpond egress budget rm eu")

@@ -20,7 +20,7 @@ export async function changeLink(
   prices: Pick<PriceList, "state" | "change">,
   from: string,
   to: string,
-  change: (ends: { from: string; to: string }) => PriceChange,
+  change: (ends: Ends, before: LinkPrice | undefined) => PriceChange,
   signal: AbortSignal,
 ): Promise<ChangedLink> {
   let seen: { readonly text: string | undefined } | undefined;
@@ -35,7 +35,11 @@ export async function changeLink(
     }
     seen = { text };
     try {
-      return { link, before, state: await prices.change({ ...change(link), ifVersion: state.version }, { signal }) };
+      return {
+        link,
+        before,
+        state: await prices.change({ ...change(link, before), ifVersion: state.version }, { signal }),
+      };
     } catch (error) {
       if (!isHeadpondError(error, "version-mismatch") || attempt === attemptsMax) throw error;
     }

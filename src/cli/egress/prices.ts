@@ -47,22 +47,20 @@ export function addEgressPrices(egress: Command, signal: AbortSignal): void {
     .argument("<from>", "Source location or pattern")
     .argument("<to>", "Destination location or pattern")
     .argument("<dollars-per-gb>", "Price in dollars per GB")
-    .option("--rate <rate>", "Bandwidth of the link, e.g. 10Gbit/s")
+    .option("--rate <rate>", "Bandwidth of the link, e.g. 10Gbit/s (default: unchanged)")
     .addHelpText("after", examples)
     .run(signal, async (context, flags, from: string, to: string, price: string) => {
       const dollarsPerGb = parseDollarsPerGb(price);
       const rate = flags["rate"] === undefined ? {} : { bytesPerSecond: parseRate(String(flags["rate"])) };
-      const { link, state } = await changeLink(
+      const { link, before, state } = await changeLink(
         context.client().prices,
         from,
         to,
-        (ends) => ({
-          set: [{ ...ends, dollarsPerGb, ...rate }],
-        }),
+        (ends, before) => ({ set: [{ ...before, ...ends, dollarsPerGb, ...rate }] }),
         signal,
       );
       warnOfUnknownLocations(context, link, state.places);
-      const set = { ...link, dollarsPerGb, ...rate };
+      const set = { ...before, ...link, dollarsPerGb, ...rate };
       context.output.message({ ...set, version: state.version }, `${describePrice(set)}`);
     });
   leaf(prices, "rm", "Remove a custom price", "headpond egress prices rm aws/us-east-1 'gcp/*'")

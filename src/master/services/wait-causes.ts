@@ -88,7 +88,10 @@ const explanations: Readonly<Record<Explained, readonly [why: string, remedy?: s
   corrupt: ["the data does not match its checksum", "Check the file in the origin, and the worker's disks."],
   error: ["an error occurred", "Resolve the error."],
   "worker-lost": ["the worker is not connected to the leader", "Check the worker's process and its network."],
-  budget: ["a hard egress budget is spent", "Raise it with `headpond egress budget set`, or wait until it resets."],
+  budget: [
+    "a hard egress budget is spent",
+    "Raise it with `headpond egress budget set --patch`, or wait until it resets.",
+  ],
   "worker-problem": ["no data arrives, and the worker reports a problem", "See `headpond status`."],
   stalled: ["no data arrives, and no error is reported", "Run `headpond doctor`, and read the worker's log."],
   "origin-throttled": [
