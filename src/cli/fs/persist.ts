@@ -5,7 +5,6 @@ import type { FileStatus } from "../../base/file.ts";
 import { parsePath } from "../../base/path.ts";
 import { type ArchiveStatus, describeBacklog } from "../../base/status/archives.ts";
 import { formatCount } from "../../base/units.ts";
-import { isWorkerStorage } from "../../base/worker-storage.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { ProgressBar } from "../core/progress.ts";
@@ -40,14 +39,6 @@ export function addFsPersist({ fs, signal }: Commands): void {
       const { open, links, ...counted } = await countFiles(context, status);
       const archives = await waitForArchives(context, path);
       const archive = archives.find((each) => each.path === status.mount)?.archive;
-      const mount = (await client.mounts({ signal })).find((each) => each.path === status.mount);
-      if (archive === undefined && isWorkerStorage(mount)) {
-        const remedy = "copy them to a store, or give the mount the option archive=PATH";
-        throw new HeadpondError(
-          "invalid",
-          `the files of ${path} are only on workers, because ${status.mount} has no archive: ${remedy}`,
-        );
-      }
       const files = counted.files - (archive === undefined ? 0 : links);
       output.result({ path, files, open, ...(archive === undefined ? {} : { archive, links }) }, () => {
         const where = archive === undefined ? `in ${status.mount}'s under store` : `in the archive ${archive}`;

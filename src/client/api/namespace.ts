@@ -427,8 +427,8 @@ export abstract class NamespaceApi {
 
   /**
    * Waits until every file that was written at or below `path` before the call is in the archive of its `workers://`
-   * mount. Returns the archives that it has waited for: none where writes go straight to an under store, or where a mount
-   * has no archive. Throws `under-store` if the store refuses a file, or fails for five minutes. The copy continues then.
+   * mount. Returns the archives that it has waited for: none where writes go straight to an under store. Throws `invalid`
+   * without an archive, and `under-store` if the store refuses a file or fails for five minutes. The copy continues then.
    *
    * @example
    * await client.persist("/runs/job-7/step-100", { onProgress: ([archive]) => console.log(archive?.files) });

@@ -9,7 +9,7 @@ import type { MountId } from "../../base/ids.ts";
 import { isWithin, joinPath, type Path } from "../../base/path.ts";
 import { backticked } from "../../base/shell.ts";
 import { type ArchiveStatus, checkArchive } from "../../base/status/archives.ts";
-import { archiveOf } from "../../base/worker-storage.ts";
+import { archiveOf, isWorkerStorage } from "../../base/worker-storage.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import { type ArchiveEntry, archiveEntriesMax, type CopyEntry, isKeyWithin } from "../../namespace/archive-backlog.ts";
@@ -103,8 +103,22 @@ export class Archiver {
   /**
    * The backlogs that hold changes at or below `path`. The first call, without `asOf`, starts them at once and returns
    * the version of the last one. Later calls count only the changes up to it, so that they end while others write.
+   * Throws `invalid` if files there have neither a store nor an archive.
    */
   progress(path: Path, asOf: number | undefined): { asOf: number; archives: ArchiveStatus[] } {
+    const { leadership } = this.#deps;
+    const near = [
+      leadership.mountOf(path) ?? [],
+      leadership.mounts().filter((mount) => isWithin(mount.path, path)),
+    ].flat();
+    const bare = near.find((mount) => isWorkerStorage(mount) && archiveOf(mount) === undefined);
+    if (bare !== undefined && asOf === undefined) {
+      const remedy = "copy them to a store, or give the mount the option archive=PATH";
+      throw new HeadpondError(
+        "invalid",
+        `the files of ${bare.path} are only on workers, because it has no archive: ${remedy}`,
+      );
+    }
     const mounts = this.#archivedMounts().filter((mount) => isWithin(path, mount.path) || isWithin(mount.path, path));
     const version = asOf ?? Math.max(0, ...mounts.map((mount) => this.#lastChange(mount, path)));
     for (const { id } of asOf === undefined && version > 0 ? mounts : []) {
