@@ -10,7 +10,7 @@ import {
   uncopiedVersions,
   type WorkerStatus,
 } from "../base/cluster.ts";
-import { HeadpondError } from "../base/errors.ts";
+import { HeadpondError, partlyDone } from "../base/errors.ts";
 import { describeFeatureLevel } from "../base/feature-level-status.ts";
 import { parseMasterId } from "../base/ids.ts";
 import { findingText } from "../base/models/model-label.ts";
@@ -312,6 +312,7 @@ function addDrain(cluster: Command, signal: AbortSignal): void {
       const waits = flags["cancel"] !== true && flags["detach"] !== true;
       const status = waits ? await untilDrained(context, begun) : begun;
       context.output.result(status, () => showDrain(context, status));
+      return waits && status.overwrittenFiles !== undefined ? partlyDone : 0;
     });
 }
 
@@ -340,7 +341,7 @@ function addForget(cluster: Command, signal: AbortSignal): void {
     });
 }
 
-/** Waits and reports progress. Throws `unavailable` if the worker becomes unreachable first. */
+/** Waits and reports progress. Throws `unavailable` if the worker becomes unreachable, or returns to service, first. */
 async function untilDrained(context: Context, begun: DrainStatus): Promise<DrainStatus> {
   let status = begun;
   let lastNote = "";
@@ -359,6 +360,8 @@ async function untilDrained(context: Context, begun: DrainStatus): Promise<Drain
       status = drains.find(({ worker }) => worker === status.worker) ?? { ...status, state: "live" };
     }
   });
+  if (status.state === "live")
+    throw new HeadpondError("unavailable", `the drain of ${status.worker} was cancelled: it is in service`);
   if (status.state === "away") {
     throw new HeadpondError(
       "unavailable",

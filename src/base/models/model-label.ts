@@ -40,7 +40,8 @@ function hubNameOf(path: string): string | undefined {
 
 function ownNameOf(path: string): string | undefined {
   const name = below(hubSettingsDefault.root, path);
-  return name?.includes("/") === true ? name : undefined;
+  // A command would take it for an option.
+  return name?.includes("/") === true && !name.startsWith("-") ? name : undefined;
 }
 
 function below(directory: string, path: string): string | undefined {

@@ -1,6 +1,6 @@
 /** `fs mkdir|touch|rm|mv|pin|unpin|ttl|replicas|chmod|chown|attr|sync`: commands that change the namespace. */
 
-import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, ignoring } from "../../base/errors.ts";
 import { parsePath } from "../../base/path.ts";
 import { formatCount, parseDurationMs } from "../../base/units.ts";
 import { type Commands, compatibilityFlag, leaf } from "../core/command.ts";
@@ -53,15 +53,11 @@ function addNames({ fs, signal }: Commands): void {
     .addOption(compatibilityFlag("-R", "as -r"))
     .run(signal, async (context, flags, words: readonly string[]) => {
       const recursive = flags["recursive"] === true || flags["R"] === true;
-      const isOptional = (error: unknown): boolean => flags["force"] === true && isHeadpondError(error, "not-found");
+      const optional = flags["force"] === true ? ignoring("not-found") : undefined;
       for (const word of words) {
-        try {
-          for (const path of await namedPaths(context.client(), [word], signal)) {
-            await context.client().remove(path, { recursive, signal });
-            done(context, { removed: path }, `removed ${path}`);
-          }
-        } catch (error) {
-          if (!isOptional(error)) throw error;
+        for (const path of (await namedPaths(context.client(), [word], signal).catch(optional)) ?? []) {
+          const removing = context.client().remove(path, { recursive, signal });
+          await removing.then(() => done(context, { removed: path }, `removed ${path}`), optional);
         }
       }
     });

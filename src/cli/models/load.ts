@@ -157,7 +157,7 @@ export function addLoad({ program, signal }: Commands): void {
     });
   leaf(program, "free", "Evict a model, file or tree from all worker caches", "headpond free /models/org/old", {
     details:
-      "The under store is not changed. Overwritten commits are freed too, and may have no other copy. It skips files that are pinned, being loaded, or shared with another cached version. Files that are leased or open are freed when that use ends.",
+      "The under store is not changed. Overwritten commits are freed too, and may have no other copy. It skips files that are pinned, being loaded, or shared with another cached version. Files that are leased or open are freed when that use ends. Exits with code 5 if a worker was not reached.",
   })
     .argument("<path>", modelHelp)
     .run(signal, async (context, _flags, word: string) => {
@@ -170,6 +170,7 @@ export function addLoad({ program, signal }: Commands): void {
           const message = `${error.message}: free does not look into the under store. Unless it was deleted, nothing is cached there; ${backticked`headpond why ${word}`} lists what remains of deleted files`;
           throw new HeadpondError("not-found", message, { cause: error, details: { ...error.details } });
         });
+      const { unreached = [] } = freed;
       context.output.result(freed, () => {
         context.output.line(`freed ${formatBytes(freed.bytes)} of ${formatCount(freed.files, "file")}`);
         const { skippedPinned, skippedLoading = 0, skippedInUse = 0, skippedLeased = 0 } = freed;
@@ -182,12 +183,12 @@ export function addLoad({ program, signal }: Commands): void {
         noteSkipped(skippedInUse, "file is", "files are", more);
         noteSkipped(skippedLeased, "file is", "files are", "leased: freed when the leases end (headpond leases ls)");
         noteSkipped(freed.skippedShared ?? 0, "file is", "files are", "shared with another cached version and kept");
-        const { unreached = [] } = freed;
         if (unreached.length > 0)
           context.output.line(
             `${formatCount(unreached.length, "worker was", "workers were")} not reached, and may keep a copy: ${unreached.join(", ")}`,
           );
       });
+      return unreached.length > 0 ? partlyDone : 0;
     });
 }
 

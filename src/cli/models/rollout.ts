@@ -114,6 +114,7 @@ export function addRollout({ program, signal }: Commands): void {
     "pause",
     "Keep a name where it is, also at the sites; loads continue",
     "headpond rollout pause acme/chat@prod",
+    { details: "Exits with code 5 if a site has not confirmed the pause, and may still switch." },
   )
     .argument(...nameArgument)
     .run(signal, async (context, _flags, word: string) => {
@@ -131,6 +132,7 @@ export function addRollout({ program, signal }: Commands): void {
         context.output.note(
           `site ${site} has not confirmed the pause, and may still switch: run \`headpond rollout pause\` there`,
         );
+      return unconfirmed.length > 0 ? partlyDone : 0;
     });
   leaf(
     group,

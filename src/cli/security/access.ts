@@ -3,9 +3,9 @@
 import { createHash, randomBytes } from "node:crypto";
 import { existsSync } from "node:fs";
 import type { Command } from "commander";
-import { type Right, recoveryPrefix, rights } from "../../base/auth/access.ts";
+import { granteesOf, type Right, recoveryPrefix, rights } from "../../base/auth/access.ts";
 import { HeadpondError } from "../../base/errors.ts";
-import { parsePath } from "../../base/path.ts";
+import { isWithin, parsePath } from "../../base/path.ts";
 import { journalDirectory } from "../../server/master-directory.ts";
 import { recoveryMs, removeRecovery, writeRecovery } from "../../server/recovery.ts";
 import { type Commands, leaf } from "../core/command.ts";
@@ -50,8 +50,18 @@ export function addAccess({ program, signal }: Commands): void {
     .argument("<path>", "Path of the grant")
     .run(signal, async (context, _flags, who: string, at: string) => {
       const revoked = { to: who, path: parsePath(at) };
-      await context.client().permissions.change({ revoke: [revoked] }, { signal });
-      context.output.message({ revoked }, `${who} has nothing on ${revoked.path} any more`);
+      const { permissions } = context.client();
+      // Read first, because the caller may be revoking its own permission.
+      const { grants, credentials } = await permissions.state({ signal });
+      await permissions.change({ revoke: [revoked] }, { signal });
+      context.output.message({ revoked }, `revoked the grant of ${who} on ${revoked.path}`);
+      const groups = credentials.flatMap((each) => (each.name === who ? each.groups : []));
+      const grantees = granteesOf({ name: who, groups });
+      for (const { to, right, path } of grants) {
+        const isNear = isWithin(path, revoked.path) || isWithin(revoked.path, path);
+        if (isNear && grantees.includes(to) && (to !== who || path !== revoked.path))
+          context.output.note(`warning: ${who} may still ${right} ${path}, by the grant to ${to}`);
+      }
     });
 }
 
