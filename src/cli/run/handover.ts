@@ -10,6 +10,7 @@ import { join } from "node:path";
 import type { Readable } from "node:stream";
 import { text } from "node:stream/consumers";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
+import type { StartReport } from "../../base/models/engine-report.ts";
 import type { AcquireLeaseOptions, LeaseKey } from "../../client/leases.ts";
 import { socketDescriptor } from "../../io/system/node-internals.ts";
 import { boundAddress, listenOn } from "../../io/tcp-network.ts";
@@ -18,11 +19,16 @@ import type { Context } from "../core/context.ts";
 import type { HandedLoad } from "./early-start.ts";
 import { hubModeOf } from "./engine-environment.ts";
 import type { MirrorListener, MirrorPlan } from "./run-mirror.ts";
-import type { WatchedStart } from "./start-reports.ts";
 
 /** A lease that `run` has acquired. Acquiring it again with its key takes it over. */
 export type HandedLease = LeaseKey &
   Pick<AcquireLeaseOptions, "path" | "directory" | "holder"> & { readonly isWithoutMasters?: boolean };
+
+export type WatchedStart = Omit<StartReport, "stage" | "hasExited"> & {
+  readonly url: string;
+  /** The engine may then exit because the load has failed. */
+  readonly isLoading: boolean;
+};
 
 type Parts = {
   /** It is in the environment of the engine's processes. */

@@ -37,14 +37,14 @@ import {
   type Start,
 } from "./engine-models.ts";
 import { newRunVariable } from "./engine-processes.ts";
-import { startLeaseHolder } from "./handover.ts";
+import { startLeaseHolder, type WatchedStart } from "./handover.ts";
 import { ownHubCache, sharedHubCache } from "./hub-cache.ts";
 import { installedKernels } from "./installed-kernels.ts";
 import { detachSnapshot, readLaunch } from "./reload/engine-child.ts";
 import { withGate } from "./reload/gate.ts";
 import { sharesByName, withConfig, withoutAdapters } from "./reload/vllm-command.ts";
 import { RunDirectory } from "./run-directory.ts";
-import { type WatchedStart, watchedStart } from "./start-reports.ts";
+import { watchedStart } from "./start-reports.ts";
 import { ModelProvider } from "./without-masters.ts";
 
 export function addRun(commands: Commands): void {

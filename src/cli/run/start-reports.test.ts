@@ -8,7 +8,8 @@ import { engineLimits, type StartReport } from "../../base/models/engine-report.
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import type { Context } from "../core/context.ts";
 import type { EngineModel } from "./engine-models.ts";
-import { reportStart, type WatchedStart, watchedStart } from "./start-reports.ts";
+import type { WatchedStart } from "./handover.ts";
+import { reportStart, watchedStart } from "./start-reports.ts";
 
 function watch(command: string, word = "acme/chat@prod") {
   const model = { word, refs: [], source: { path: "/models/acme/chat/v1", version: "c" } } as unknown as EngineModel;

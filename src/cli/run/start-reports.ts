@@ -11,12 +11,7 @@ import { portOf } from "../artifacts/compile-caches.ts";
 import type { Context } from "../core/context.ts";
 import { enginePackageOf, optionValue } from "./engine-command.ts";
 import type { EngineModel, Start } from "./engine-models.ts";
-
-export type WatchedStart = Omit<StartReport, "stage" | "hasExited"> & {
-  readonly url: string;
-  /** The engine may then exit because the load has failed. */
-  readonly isLoading: boolean;
-};
+import type { WatchedStart } from "./handover.ts";
 
 const defaultPorts = new Map([
   ["transformers", 8000],

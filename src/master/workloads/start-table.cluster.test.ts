@@ -5,11 +5,13 @@ import { type TestContext, test } from "node:test";
 import type { WorkerId } from "../../base/ids.ts";
 import type { StartReport } from "../../base/models/engine-report.ts";
 import type { Policy } from "../../base/models/policies.ts";
+import type { Path } from "../../base/path.ts";
 import { checkRollouts } from "../../base/status/rollouts.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { startHooked } from "../../testing/fixtures/hooks.ts";
 import { eventually, FakeWorker } from "../../testing/fixtures/master.ts";
 import { safetensors } from "../../testing/fixtures/weight-files.ts";
+import { FollowingFleet } from "../../testing/sites/following-fleet.ts";
 
 const { methods } = masterService;
 const chat = "/models/acme/chat";
@@ -68,10 +70,7 @@ test("doctor names the rollback while an engine keeps exiting, also after a fail
   await govern({});
   await eventually("it needs --auto-abort", async () => (await problems()).length === 0);
   await govern({ autoAbort: true });
-  await eventually(
-    "it is journaled",
-    () => master.namespace.documents.settings("exiting-engines/", 1).length > 0,
-  );
+  await eventually("it is journaled", () => master.namespace.documents.settings("exiting-engines/", 1).length > 0);
   await master.restart();
   await worker.reattach();
   await eventually("the next leader reports it", async () => (await problems()).length > 0);
@@ -106,4 +105,28 @@ test("the finding ends when the engine recovers, or as many others work", async 
   assert.match((await problems()).join(), /\(2, /);
   await exit("a", "v2", "answered");
   assert.deepEqual(await problems(), []);
+});
+
+test("home names the rollback for an engine that keeps exiting at a site", async (t) => {
+  const fleet = await FollowingFleet.start([{ name: "eu", paths: ["/models" as Path] }], new Set());
+  t.after(() => fleet.close());
+  const [{ home }, eu] = [fleet, await fleet.startSite("eu", "/models", [{}])];
+  const policy = { name: "chat", match: [chat], to: "all", keep: 2, alias: "prod", autoAbort: true };
+  await home.master.client.call(methods.setPolicy, policy);
+  for (const [i, stage] of (["stayed", "started"] as const).entries()) {
+    const path = `${chat}/v${i + 1}`;
+    home.put(`${path}/model.safetensors`, safetensors([1000 + i]));
+    await eu.until(
+      "it has switched",
+      async () => (await eu.master.client.call(methods.aliases, {})).aliases[0]?.target.path === path,
+    );
+    const report = { path, commit: "", alias: "prod", worker: "w1" as WorkerId, command: "", stage, hasExited: true };
+    for (let exits = 0; exits < 3; exits++) await eu.master.client.call(methods.reportStart, report);
+  }
+  await home.until("doctor fails at home", async () =>
+    checkRollouts(await home.master.client.call(methods.rollouts, { isUnsettled: true })).some(
+      ({ state, message }) =>
+        state === "problem" && /worker w1 of site eu.*rollback acme\/chat@prod --to v1/.test(message),
+    ),
+  );
 });
