@@ -385,11 +385,13 @@ function modelOf(version: Path): Path {
 }
 
 function cleanRow(
-  { state, bytesDone, bytesTotal, isRejected, reason, serving, next, outdated, workloads, engines, teams }: RolloutRow,
+  { state, bytesDone, bytesTotal, isRejected, reason, serving, next, outdated, ...rest }: RolloutRow,
   isShared: (version: ModelVersion) => boolean,
 ): RolloutRow {
   const clean = (version: ModelVersion | undefined) =>
     version && isShared(version) ? withCleanTexts(version) : undefined;
+  const { workloads, engines, teams, exiting } = rest;
+  const good = clean(exiting?.good);
   return {
     state,
     bytesDone,
@@ -398,6 +400,7 @@ function cleanRow(
     ...defined({ reason: reason && reportedText(reason), serving: clean(serving), next: clean(next) }),
     ...defined({
       engines,
+      exiting: exiting && good && { ...withCleanTexts(exiting), good },
       teams: teams?.map(withCleanTexts),
       workloads: workloads?.slice(0, rolloutLimits.siteWorkloadsMax).map(withCleanTexts),
     }),

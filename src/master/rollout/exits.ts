@@ -60,12 +60,16 @@ export function exitingEngines(state: NameState, loads: NameLoads): RolloutRow["
 }
 
 export function describeExiting(state: NameState, rows: readonly RolloutRow[]): string | undefined {
-  const { site, serving, exiting } =
-    rows.find((row) => row.exiting && isSameOrChanged(row.serving, state.serving, state.series)) ?? {};
+  const isOn = (row: RolloutRow, version: ModelVersion | undefined): boolean =>
+    row.exiting !== undefined && isSameOrChanged(row.serving, version, state.series);
+  const inWave = rows.find((row) => isOn(row, state.next?.to));
+  const { site, serving, exiting } = inWave ?? rows.find((row) => isOn(row, state.serving)) ?? {};
   if (exiting === undefined || serving === undefined) return undefined;
   const [version, good] = [versionText(pathOf(state), serving), versionText(pathOf(state), exiting.good)];
   const engines = `engines under \`headpond run\` that served ${good} keep exiting on ${version}`;
   const where = `worker ${exiting.worker}${site === undefined ? "" : ` of site ${site}`}`;
-  const rollback = backticked`headpond rollback ${labelOf(state)} --to ${good}`;
+  const rollback = inWave
+    ? backticked`headpond rollout abort ${labelOf(state)}`
+    : backticked`headpond rollback ${labelOf(state)} --to ${good}`;
   return `${engines} (${exiting.engines}, e.g. on ${where}): to go back, run ${rollback}`;
 }

@@ -107,11 +107,19 @@ test("the finding ends when the engine recovers, or as many others work", async 
   assert.deepEqual(await problems(), []);
 });
 
-test("home names the rollback for an engine that keeps exiting at a site", async (t) => {
+test("home names the way back for an engine that keeps exiting at a site, in its wave and afterwards", async (t) => {
   const fleet = await FollowingFleet.start([{ name: "eu", paths: ["/models" as Path] }], new Set());
   t.after(() => fleet.close());
   const [{ home }, eu] = [fleet, await fleet.startSite("eu", "/models", [{}])];
-  const policy = { name: "chat", match: [chat], to: "all", keep: 2, alias: "prod", autoAbort: true };
+  const policy = {
+    name: "chat",
+    match: [chat],
+    to: "all",
+    keep: 2,
+    alias: "prod",
+    autoAbort: true,
+    waves: [{ sites: ["eu"] }],
+  };
   await home.master.client.call(methods.setPolicy, policy);
   for (const [i, stage] of (["stayed", "started"] as const).entries()) {
     const path = `${chat}/v${i + 1}`;
@@ -123,10 +131,13 @@ test("home names the rollback for an engine that keeps exiting at a site", async
     const report = { path, commit: "", alias: "prod", worker: "w1" as WorkerId, command: "", stage, hasExited: true };
     for (let exits = 0; exits < 3; exits++) await eu.master.client.call(methods.reportStart, report);
   }
-  await home.until("doctor fails at home", async () =>
-    checkRollouts(await home.master.client.call(methods.rollouts, { isUnsettled: true })).some(
-      ({ state, message }) =>
-        state === "problem" && /worker w1 of site eu.*rollback acme\/chat@prod --to v1/.test(message),
-    ),
-  );
+  const names = (command: string) =>
+    home.until(`doctor names ${command}`, async () =>
+      checkRollouts(await home.master.client.call(methods.rollouts, { isUnsettled: true })).some(
+        ({ state, message }) => state === "problem" && message.endsWith(`site eu): to go back, run \`${command}\``),
+      ),
+    );
+  await names("headpond rollout abort acme/chat@prod");
+  await home.master.client.call(methods.changeRollout, { path: `${chat}@prod`, action: "promote" });
+  await names("headpond rollback acme/chat@prod --to v1");
 });
