@@ -3,19 +3,22 @@
 import { defined } from "../../base/defined.ts";
 import { type ModelVersion } from "../../base/models/aliases.ts";
 import { type Judgement } from "../../base/models/engine-counts.ts";
+import { homeOwner } from "../../base/models/policies.ts";
 import { isCounted, type Rejection, type RolloutRow, type RolloutStatus } from "../../base/models/rollouts.ts";
 import { isRejectedIn } from "../../base/models/version-identity.ts";
-import type { Path } from "../../base/path.ts";
+import { baseName, type Path } from "../../base/path.ts";
 import { lastGoodOf } from "./commands.ts";
+import { describeExiting } from "./exits.ts";
 import { timeLeftMs, wavesOf } from "./gates.ts";
 import type { NameLoads } from "./name-loads.ts";
 import { isUsable } from "./names.ts";
 import { type Plan, planOf } from "./plan.ts";
 import { locate, rollbackTarget } from "./returns.ts";
 import { ownRow, siteRow } from "./rows.ts";
-import { isRestored, type NameState, ofPolicy, pathOf, rejectedBy } from "./state.ts";
+import { isRestored, isUnnamed, type NameState, ofPolicy, pathOf, rejectedBy } from "./state.ts";
 import { storeFindings } from "./store-changes.ts";
 import { markedRow } from "./verdict-teams.ts";
+import { overtakenVersion } from "./version-order.ts";
 import { type Cause, meanings, type Step } from "./waits.ts";
 import { isArmed, observe } from "./watch.ts";
 import { judgeReleased } from "./waves.ts";
@@ -60,12 +63,13 @@ export function statusOf(step: Step, names: readonly NameState[], loads: NameLoa
       ? { version: serving, ...observe(state, serving, plan, own.workloads ?? [], facts.nowMs).judgement }
       : undefined;
   const inWaves = isFollowed ? judgementInWaves(state, plan, facts.nowMs) : undefined;
+  const exiting = plan?.gates.autoAbort === true ? describeExiting(state, rows) : undefined;
   return {
     path,
     // A rollout that advances may be the remedy, and its callers wait for it.
     ...(store.defect !== undefined && wait === undefined
       ? { state: "failed", cause: "damaged", reason: store.defect }
-      : unlessUnpolled(summaryOf(step, rows, served), plan && facts.unpolledOf?.(series))),
+      : unlessFaulty(summaryOf(step, rows, served), exiting, plan && facts.unpolledOf?.(series))),
     ...store,
     ...defined({ serving, next: next?.to ?? wait?.to, previous: rollbackTarget(state, isRejected, loads), pausedBy }),
     ...positionOf(state),
@@ -74,6 +78,8 @@ export function statusOf(step: Step, names: readonly NameState[], loads: NameLoa
       rollingOut: abortable(step)[0],
       startedMs: (ofPolicy(next) ?? finishing)?.startedMs,
       aborted: lastAbortOf(step),
+      exiting,
+      ignoredRun: (isUpload ? names.filter(isUnnamed) : [state]).flatMap((each) => ignoredRuns(each, loads))[0],
       judgement: inWaves ?? served,
       lastGood: lastGoodOf(state, {
         isUsable: (each) => isUsable(each, state, names, loads),
@@ -86,6 +92,16 @@ export function statusOf(step: Step, names: readonly NameState[], loads: NameLoa
     rejected,
     rows,
   };
+}
+
+/** Home chooses the versions of a site. */
+function ignoredRuns(state: NameState, loads: NameLoads): string[] {
+  return loads.driving(state).flatMap(({ versions, latest, governing }) => {
+    const later = latest && governing?.rule.policy.owner !== homeOwner && overtakenVersion(versions, latest);
+    if (!later) return [];
+    const [newer, older] = [baseName(later.path), baseName(latest.path)];
+    return `${newer} was written after ${older}, but is not rolled out, because its name comes first`;
+  });
 }
 
 function judgementInWaves({ next }: NameState, plan: Plan | undefined, nowMs: number): RolloutStatus["judgement"] {
@@ -148,9 +164,15 @@ function summaryOf({ state, wait, ending }: Step, rows: readonly RolloutRow[], s
     : { state: "progressing", cause: "sites", reason };
 }
 
-/** A newer version may be waiting in the store. */
-function unlessUnpolled(summary: Summary, unpolled: { readonly directory: Path } | undefined): Summary {
-  if (summary.state !== "complete" || unpolled === undefined) return summary;
+/** `unpolled`: a newer version may be waiting in the store. */
+function unlessFaulty(
+  summary: Summary,
+  exiting: string | undefined,
+  unpolled: { readonly directory: Path } | undefined,
+): Summary {
+  if (summary.state !== "complete") return summary;
+  if (exiting !== undefined) return { state: "failed", cause: "engines-exit", reason: exiting };
+  if (unpolled === undefined) return summary;
   const reason = `new versions cannot be found, because ${unpolled.directory} cannot be listed: see \`headpond why\``;
   return { state: "failed", cause: "unlisted", reason };
 }
