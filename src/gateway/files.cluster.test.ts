@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { randomBytes } from "node:crypto";
+import { hash, randomBytes } from "node:crypto";
 import http from "node:http";
 import { after, before, test } from "node:test";
 import { HeadpondError } from "../base/errors.ts";
@@ -197,6 +197,16 @@ test("a missing path is 404 with an error document", async () => {
   assert.equal(status, 404);
   const document = JSON.parse(String(body)) as { code: string; outcome: string; retryable: boolean };
   assert.deepEqual([document.code, document.outcome, document.retryable], ["not-found", "none", false]);
+});
+
+test("PUT stores a body only if it matches its Content-MD5", async () => {
+  for (const bytes of [Buffer.from("small"), big]) {
+    const path = `/models/md5/${bytes.length}`;
+    assert.equal((await send("PUT", path, { "content-md5": hash("md5", "other", "base64") }, bytes)).status, 400);
+    assert.equal((await send("GET", path)).status, 404);
+    assert.equal((await send("PUT", path, { "content-md5": hash("md5", bytes, "base64") }, bytes)).status, 201);
+    assert.ok((await send("GET", path)).body.equals(bytes));
+  }
 });
 
 test("PUT writes through, and with If-None-Match: * only if the file does not exist", async () => {

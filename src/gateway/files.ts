@@ -17,6 +17,7 @@ import type { HeadpondFile } from "../client/file.ts";
 import { followLinks, mayNeedFollowing } from "../client/links.ts";
 import { readCurrent } from "../client/read-current.ts";
 import type { Clock } from "../io/clock.ts";
+import { BodyDigests } from "../io/hash/body-digests.ts";
 import { httpDate, judge, quoteEtag } from "../io/http/conditions.ts";
 import { refuseCrossSiteRequest } from "../io/http/foreign-pages.ts";
 import type { HttpRequest } from "../io/http/request.ts";
@@ -189,9 +190,11 @@ export class FilesGateway {
     const sizeBytes = request.lengthBytes;
     const call = { timeoutMs: this.#limits.metadataTimeoutMs };
     const ifMatch = headers["if-match"]?.trim();
+    const body = request.borrowedStream(this.#limits.putBytesMax);
+    const md5 = headers["content-md5"];
     let written: WrittenFile;
     try {
-      written = await client.write(path, request.borrowedStream(this.#limits.putBytesMax), {
+      written = await client.write(path, md5 === undefined ? body : matchingMd5(body, md5), {
         exclusive,
         signal: request.signal,
         ...(ifMatch === undefined ? {} : { ifEtag: await etagToMatch(client, path, ifMatch, call) }),
@@ -320,4 +323,12 @@ function validatorsOf(file: FileDescriptor): Validators {
     validators.set(file, found);
   }
   return found;
+}
+
+/** Fails at its end, and so before the commit, unless the body has this MD5 in base 64. */
+async function* matchingMd5(body: AsyncIterable<Uint8Array>, expected: string): AsyncGenerator<Uint8Array> {
+  const digests = new BodyDigests(["md5"]);
+  yield* digests.through(body);
+  if (digests.hex("md5") !== Buffer.from(expected, "base64").toString("hex"))
+    throw new HeadpondError("invalid", "the body does not match its Content-MD5: send it again");
 }
