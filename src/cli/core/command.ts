@@ -1,11 +1,12 @@
 /** Helpers that define a command and run its action. */
 
-import { Command, Option } from "commander";
+import { Command, Option, type ParseOptionsResult } from "commander";
 import { errorTable, toHeadpondError } from "../../base/errors.ts";
 import { explainSystemError } from "../../base/system-errors.ts";
 import { inSpan } from "../../io/tracing/span.ts";
 import { openCommandTrace } from "./command-trace.ts";
 import { Context, withCommonFlags } from "./context.ts";
+import { withListsEnded } from "./option-lists.ts";
 import { explainWrongVerbs } from "./unknown-command.ts";
 
 /** The context in which command files register their commands. */
@@ -30,6 +31,20 @@ type Hint = (error: unknown, words: readonly string[]) => string | undefined;
 export class Leaf extends Command {
   #isServer = false;
   #hint: Hint | undefined;
+  #argumentPattern: RegExp | undefined;
+
+  /** Tells an optional argument from the values of a list that precedes it. */
+  argumentLike(pattern: RegExp): this {
+    this.#argumentPattern = pattern;
+    return this;
+  }
+
+  override parseOptions(words: string[]): ParseOptionsResult {
+    // The group has taken this command's name, unless it is the default, and the arguments before the first option.
+    const all = this.parent?.args ?? words;
+    const givenCount = all.length - words.length - Number(all[0] === this.name());
+    return super.parseOptions(withListsEnded(this, words, givenCount, this.#argumentPattern));
+  }
 
   /** Adds advice on stderr after an error. The error and the exit code stay as they are. */
   hintOnError(hint: Hint): this {

@@ -24,6 +24,7 @@ export function addLogs({ program, signal }: Commands): void {
     },
   )
     .argument("[level]", "debug, info, warn or error; reset for the configured level")
+    .argumentLike(/^(debug|info|warn|error|reset)$/)
     .option("--for <duration>", `How long the level lasts, at most 7d (default: ${durationDefault})`)
     .option("--node <names...>", "Only these masters and workers, by id, host or address (default: all)")
     .run(signal, async (given, flags, level: string | undefined) => {

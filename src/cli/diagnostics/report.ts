@@ -18,6 +18,7 @@ export function addReport({ program, signal }: Commands): void {
       "Collects doctor's findings, the cluster's state, and the configuration, metrics and recent log lines of all masters and some workers. Needs the admin permission on /. Exits with code 5 if the bundle lacks something.",
   })
     .argument("[file]", "File to create (default: headpond-report-TIME.tar.gz)")
+    .argumentLike(/\/|\.t?gz$/)
     .option("--workers <count>", `Workers to include, those with problems first, or all (default: ${workersDefault})`)
     .option("--node <names...>", "Include these workers, by id, host or address, and others only with --workers")
     .run(signal, async (context, flags, name: string | undefined) => {
