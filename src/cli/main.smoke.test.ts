@@ -67,8 +67,9 @@ test("the command line does the main job, end to end, on a cluster of processes"
         model?.places.map((place) => place.state),
         ["READY", "READY", "READY"],
       );
-      const human = await cluster.run("models", "ls");
-      assert.match(human.stdout, /READY/);
+      const worker = model?.places[0]?.worker ?? "";
+      const human = await cluster.run("models", "--worker", worker);
+      assert.match(human.stdout, new RegExp(`LAST USE +PROTECTION.*\\nacme/tiny .* ${worker} +READY .* none.*\\n$`));
     });
 
     await t.test("several clusters answer in one table, and a silent one delays no other", async () => {
@@ -82,7 +83,7 @@ test("the command line does the main job, end to end, on a cluster of processes"
       const ask = (...words: readonly string[]) => runCli([...words, "--clusters", "clusters.yml"], cluster.directory);
       const models = await ask("models");
       assert.equal(models.code, 5, models.stderr);
-      assert.match(models.stdout, /^here +acme\/tiny .* local\/local +READY +3 of 3$/m);
+      assert.match(models.stdout, /^here +acme\/tiny .* local\/local +READY +3 of 3 .* none$/m);
       assert.match(models.stdout, /^silent +- .*\(timeout|unavailable\)$/m);
       const [here, other] = JSON.parse((await ask("cluster", "status", "--json")).stdout);
       assert.equal(here.answer.workers.length, 3);

@@ -59,6 +59,7 @@ export type { JobFailure, JobState, JobStatus, JobWorkerProgress, LoadPlan } fro
 export type { ReadFrom } from "../base/masters.ts";
 export type { Alias, AliasSwitch, ModelVersion } from "../base/models/aliases.ts";
 export type { LoadEstimate, WorkerEstimate } from "../base/models/estimate.ts";
+export type { FreedBytes } from "../base/models/freed.ts";
 export type { HubSettings } from "../base/models/hub-settings.ts";
 export type { LeaseKind, LeaseStatus } from "../base/models/leases.ts";
 export type { ModelStatus, ReadyState, Revision, SelectionStatus } from "../base/models/model-status.ts";
@@ -96,7 +97,6 @@ export type {
   ServerInfo,
 } from "../rpc/master/administration.ts";
 export type { Consistency, ReadInfo } from "../rpc/master/fields.ts";
-export type { FreedBytes } from "../rpc/master/jobs.ts";
 export type { FileLocation } from "../rpc/master/locations.ts";
 export type { CreatedFile, InodeRef } from "../rpc/master/namespace-changes.ts";
 export type { ChangeEvent, SyncProgress } from "../rpc/master/namespace-reads.ts";

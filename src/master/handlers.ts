@@ -308,9 +308,9 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
       return { ...page, models: labelled };
     }),
 
-    modelPaths: async ({ search }) => {
+    modelPaths: async (request) => {
       await leadership.barrier({ consistency: "local" });
-      return services.summaries.paths(search);
+      return services.summaries.paths(request);
     },
     modelSummaries: async (request) => {
       await leadership.barrier({ consistency: "local" });

@@ -36,6 +36,7 @@ import { type MasterContext } from "./options.ts";
 import { OriginRateLimits } from "./origin/rate-limits.ts";
 import { DeletedCopies, deletionLimits } from "./pins/deleted-copies.ts";
 import { makePins } from "./pins/make-pins.ts";
+import type { Protection } from "./pins/protection.ts";
 import { AliasStore } from "./policies/alias-store.ts";
 import { HomeMirror } from "./policies/home-mirror.ts";
 import { makeRollouts } from "./policies/make-rollouts.ts";
@@ -108,6 +109,7 @@ export function makeMaster(context: MasterContext) {
       isTagAtHome: (path): boolean => mirror.model(seriesOf(path, hubRoot))?.hasTags === true,
       rejectedCommitOf: (path): string | undefined =>
         rejectedBy(aliases.names.of(seriesOf(path, hubRoot))).findLast((each) => each.path === path)?.commit,
+      protection: (): Protection["shownFor"] | undefined => (leads() ? (file) => protection.shownFor(file) : undefined),
       wanted: (): Path[] => [
         ...aliases.all().map(({ target }) => target.path),
         ...(leads() ? [...jobs.active(), ...jobs.ended()] : []).map(({ path }) => path),
@@ -315,8 +317,8 @@ export function makeMaster(context: MasterContext) {
   const admin = new Admin({
     id,
     handlers: forwarding.wrap(handlers),
-    // Only the leader knows the errors of archives and under stores, and how long pods have waited.
-    consoleHandlers: forwarding.wrap(handlers, ["clusterStatus", "mountHealth", "activity"]),
+    // Only the leader knows the errors of archives and under stores, how long pods have waited, and what is protected.
+    consoleHandlers: forwarding.wrap(handlers, ["clusterStatus", "mountHealth", "activity", "modelSummaries"]),
     hooks: hooks.incoming,
     openModelLayer: context.openModelLayer,
     metrics,

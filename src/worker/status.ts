@@ -202,6 +202,10 @@ export class WorkerStatus implements WorkerView {
     };
   }
 
+  lastUses(): ReadonlyMap<string, number> {
+    return this.#deps.cache.lastUses();
+  }
+
   *holdings(): IterableIterator<Holding> {
     for (const { id } of this.#deps.cache.list()) {
       const holding = this.holding(id);

@@ -2,7 +2,7 @@
 
 import type { Static } from "typebox";
 import { FileDescriptor } from "../file.ts";
-import { Count, oneOf, PathSchema, PlaceSchema, Type, WorkerIdSchema } from "../schema.ts";
+import { Count, oneOf, PathSchema, PlaceSchema, TimeMs, Type, WorkerIdSchema } from "../schema.ts";
 import { LeaseStatus } from "./leases.ts";
 import { FileSelection } from "./selection-schema.ts";
 
@@ -36,6 +36,38 @@ export const SelectionStatus = Type.Object({
 });
 export type SelectionStatus = Static<typeof SelectionStatus>;
 
+/** `replica`: of a `workers://` file. `open`: a local program has the files open or has hard-linked them. */
+export const ProtectedBy = oneOf("pin", "policy", "alias", "replica", "lease", "open");
+export type ProtectedBy = Static<typeof ProtectedBy>;
+
+/** The use of a worker's copy of a model. */
+export const ModelUse = Type.Object({
+  /** The last load, lease or read, by which eviction is ordered. Workers of 0.13.0 report only a present use. */
+  lastUsedMs: Type.Optional(TimeMs),
+  /** What keeps it from eviction; empty if nothing does. Absent if there is no leader to tell. */
+  protection: Type.Optional(Type.Array(ProtectedBy)),
+  /** `protection` covers only some of the cached weights. */
+  isPartlyProtected: Type.Optional(Type.Boolean()),
+});
+export type ModelUse = Static<typeof ModelUse>;
+
+/** The use of a model on several workers: the latest, and every protection. That is partial if some copy lacks it. */
+export function combinedUse(copies: readonly ModelUse[]): ModelUse {
+  const times = copies.flatMap(({ lastUsedMs }) => lastUsedMs ?? []);
+  const known = copies.filter(({ protection }) => protection !== undefined);
+  const protection = [...new Set(known.flatMap((each) => each.protection ?? []))];
+  const isPartial = known.some((each) => each.isPartlyProtected === true || each.protection?.length === 0);
+  return {
+    ...(times.length > 0 && { lastUsedMs: Math.max(...times) }),
+    ...(known.length > 0 && { protection }),
+    ...(protection.length > 0 && isPartial && { isPartlyProtected: true }),
+  };
+}
+
+export function describeProtection({ protection, isPartlyProtected }: ModelUse): string {
+  return protection === undefined ? "-" : `${protection.join(", ") || "none"}${isPartlyProtected ? " (in part)" : ""}`;
+}
+
 /** A repository with weights, or the topmost directory that contains some (base/models/model-roots.ts). */
 export const ModelStatus = Type.Object({
   path: PathSchema,
@@ -60,6 +92,8 @@ export const ModelStatus = Type.Object({
       verifying: Type.Optional(Type.String()),
       /** It becomes READY without a load: the worker is replacing files that it shared with another team. */
       isSeparating: Type.Optional(Type.Boolean()),
+      /** With `withUse`, where some bytes are cached. */
+      ...ModelUse.properties,
     }),
   ),
   /** Names of the aliases that point here, if any. */

@@ -1,5 +1,6 @@
 /** Summaries that the master computes for the console and the API, so that their size does not grow with the fleet. */
 
+import { ModelUse } from "../models/model-status.ts";
 import { Count, oneOf, PathSchema, type Static, TimeMs, Type, WorkerIdSchema } from "../schema.ts";
 
 export const ModelSummary = Type.Object({
@@ -16,6 +17,19 @@ export const ModelSummary = Type.Object({
   policy: Type.Optional(Type.String()),
   /** If requested: the arriving and partial workers with the fewest bytes. */
   behind: Type.Optional(Type.Array(Type.Object({ worker: WorkerIdSchema, bytes: Count, isArriving: Type.Boolean() }))),
+  /** The first three workers that cache some of it, or all if requested. Those with the fewest bytes come first. */
+  copies: Type.Optional(
+    Type.Array(
+      Type.Object({
+        worker: WorkerIdSchema,
+        state: oneOf("ready", "arriving", "partial"),
+        bytes: Count,
+        use: ModelUse,
+      }),
+    ),
+  ),
+  /** `combinedUse` of all its copies. */
+  use: Type.Optional(ModelUse),
 });
 export type ModelSummary = Static<typeof ModelSummary>;
 

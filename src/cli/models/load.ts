@@ -12,6 +12,7 @@ import { HeadpondError, isHeadpondError, partlyDone } from "../../base/errors.ts
 import type { WorkerId } from "../../base/ids.ts";
 import type { JobStatus, LoadPlan } from "../../base/jobs.ts";
 import { mayHaveAlias } from "../../base/models/aliases.ts";
+import { describeFreed } from "../../base/models/freed.ts";
 import { leaseDurationMaxMs } from "../../base/models/leases.ts";
 import { versionLabel } from "../../base/models/model-label.ts";
 import { describeBase } from "../../base/models/planned-base.ts";
@@ -171,22 +172,7 @@ export function addLoad({ program, signal }: Commands): void {
           throw new HeadpondError("not-found", message, { cause: error, details: { ...error.details } });
         });
       context.output.result(freed, () => {
-        context.output.line(`freed ${formatBytes(freed.bytes)} of ${formatCount(freed.files, "file")}`);
-        const { skippedPinned, skippedLoading = 0, skippedInUse = 0, skippedLeased = 0 } = freed;
-        const noteSkipped = (count: number, one: string, many: string, more: string): void => {
-          if (count > 0) context.output.line(`${formatCount(count, one, many)} ${more}`);
-        };
-        noteSkipped(skippedPinned, "pinned file was", "pinned files were", "kept");
-        noteSkipped(skippedLoading, "file is", "files are", "being loaded and kept: cancel the job first");
-        const more = "open on the machines of workers, or linked there: freed when that ends";
-        noteSkipped(skippedInUse, "file is", "files are", more);
-        noteSkipped(skippedLeased, "file is", "files are", "leased: freed when the leases end (headpond leases ls)");
-        noteSkipped(freed.skippedShared ?? 0, "file is", "files are", "shared with another cached version and kept");
-        const { unreached = [] } = freed;
-        if (unreached.length > 0)
-          context.output.line(
-            `${formatCount(unreached.length, "worker was", "workers were")} not reached, and may keep a copy: ${unreached.join(", ")}`,
-          );
+        for (const line of describeFreed(freed)) context.output.line(line);
       });
     });
 }

@@ -1,19 +1,20 @@
-/** `models ls|show|versions`: the state (READY, FILLING, PARTIAL or ABSENT) of model versions on workers. */
+/** `models ls|show|versions`: the state (READY, FILLING, PARTIAL or ABSENT) and use of model versions on workers. */
 
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { LeaseStatus } from "../../base/models/leases.ts";
 import { modelLabel } from "../../base/models/model-label.ts";
-import type { ModelStatus } from "../../base/models/model-status.ts";
+import { combinedUse, describeProtection, type ModelStatus, type ModelUse } from "../../base/models/model-status.ts";
 import { describeSelection } from "../../base/models/selection.ts";
 import { egressDomain } from "../../base/place.ts";
-import { formatBytes } from "../../base/units.ts";
+import { formatBytes, formatDuration } from "../../base/units.ts";
 import { theModel } from "../../client/models/directory.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { modelHelp } from "../core/help.ts";
 import { allVersionsPath, knownModelPath } from "../core/hub-path.ts";
 import { type ClusterQuery, queryClusters } from "../core/many-clusters.ts";
+import type { Column } from "../core/output.ts";
 import { modelAtSites, showModelsAtSites, sitesOf } from "../core/site-views.ts";
 import { parseCount } from "../fs/list.ts";
 import { IdleCopies } from "./idle-copies.ts";
@@ -28,15 +29,19 @@ export function addModels({ program, signal }: Commands): void {
   const models = program.command("models").description("Show models and the workers that cache them");
   leaf(models, "ls", "List models, with one row per worker", "headpond models ls /models", { isDefault: true })
     .argument("[path]", "List only the models at or below this path or name")
+    .option("--worker <name>", "List only what this worker caches, by id, host or address, the longest unused first")
     .option("--limit <n>", `List at most this many, or \`all\` (default: ${listedDefault})`)
     .option("--after <path>", "Continue a listing after this model")
     .run(signal, (context, flags, word: string | undefined) => {
       const page = { limit: limitOf(flags["limit"], listedDefault), after: flags["after"] as string | undefined };
+      const worker = flags["worker"] as string | undefined;
       const idle = new IdleCopies();
       return queryClusters(context, {
         ask: async (one) => {
           const path = word === undefined ? {} : { path: await allVersionsPath(one, word) };
-          const { models: found, next } = await one.client().modelsPage({ ...path, ...page, signal });
+          const { models: found, next } = await one
+            .client()
+            .modelsPage({ ...path, ...page, worker, withUse: true, signal });
           if (next !== undefined)
             context.output.note(
               `only the first ${found.length} models are listed: add --limit all, or --after ${next}`,
@@ -44,7 +49,7 @@ export function addModels({ program, signal }: Commands): void {
           await idle.check(one, found);
           return withSites(one, found, "path" in path ? path.path : "/");
         },
-        show: (list) => showModels(context, list, idle),
+        show: (list) => showModels(context, list, idle, worker),
         ...picture(context, idle),
       });
     });
@@ -55,7 +60,7 @@ export function addModels({ program, signal }: Commands): void {
       return queryClusters(context, {
         ask: async (one) => {
           const path = await knownModelPath(one, word);
-          const model = theModel(await one.client().models({ path, isRecent: true, signal }), path);
+          const model = theModel(await one.client().models({ path, isRecent: true, withUse: true, signal }), path);
           if (model === undefined)
             throw new HeadpondError("not-found", `${path} holds no model: see headpond models ls`);
           await idle.check(one, [model]);
@@ -106,7 +111,7 @@ type ModelInRegion = {
 
 /** The table for several clusters, sorted so that the rows of one model are adjacent. */
 function picture(
-  { output }: Context,
+  { output, clock }: Context,
   idle: IdleCopies,
 ): Pick<ClusterQuery<readonly ModelStatus[], ModelInRegion>, "rows" | "columns" | "order"> {
   const readyOf = ({ places }: ModelInRegion): number => places.filter(({ state }) => state === "READY").length;
@@ -121,8 +126,22 @@ function picture(
       { title: "REGION", value: ({ region }) => region },
       { title: "STATE", value: (row) => output.state(bestState(row.places.map((place) => idle.stateOf(place)))) },
       { title: "READY ON", value: (row) => `${readyOf(row)} of ${row.places.length}`, align: "right" },
+      ...useColumns(({ places }: ModelInRegion) => combinedUse(places), clock.wallMs()),
     ],
   };
+}
+
+function useColumns<Row>(useOf: (row: Row) => ModelUse, nowMs: number): Column<Row>[] {
+  const since = ({ lastUsedMs, protection = [] }: ModelUse): string => {
+    if (protection.includes("lease") || protection.includes("open")) return "now";
+    return lastUsedMs === undefined
+      ? "-"
+      : `${formatDuration(Math.max(1, Math.round((nowMs - lastUsedMs) / 1000)) * 1000)} ago`;
+  };
+  return [
+    { title: "LAST USE", dropOrder: 4, value: (row) => since(useOf(row)), align: "right" },
+    { title: "PROTECTION", dropOrder: 6, value: (row) => describeProtection(useOf(row)) },
+  ];
 }
 
 function regionsOf(models: readonly ModelStatus[]): readonly ModelInRegion[] {
@@ -141,12 +160,13 @@ function bestState(states: readonly string[]): string {
 type Place = Omit<ModelStatus["places"][number], "state"> & { readonly state: string };
 type Row = { readonly model: ModelStatus; readonly place: Place | undefined; readonly selection?: string };
 
-function showModels(context: Context, models: readonly ModelStatus[], idle: IdleCopies): void {
+function showModels(context: Context, models: readonly ModelStatus[], idle: IdleCopies, worker?: string): void {
   const rows = models.flatMap((model): readonly Row[] =>
     model.places.length === 0
       ? [{ model, place: undefined }]
       : model.places.flatMap((place) => rowsOf(model, { ...place, state: idle.stateOf(place) })),
   );
+  if (worker !== undefined) rows.sort((a, b) => (a.place?.lastUsedMs ?? 0) - (b.place?.lastUsedMs ?? 0));
   const isSelected = rows.some(({ selection }) => selection !== undefined);
   const isNamed = models.some(({ aliases }) => aliases !== undefined);
   const isGoverned = models.some(({ policy }) => policy !== undefined);
@@ -168,10 +188,13 @@ function showModels(context: Context, models: readonly ModelStatus[], idle: Idle
       { title: "STATE", value: ({ place }) => context.output.state(place?.state ?? "ABSENT") },
       ...(isVerifying ? [{ title: "VERIFYING", value: ({ place }: Row) => place?.verifying ?? "-" }] : []),
       { title: "HELD", dropOrder: 4, value: ({ place }) => formatBytes(place?.bytes ?? 0), align: "right" },
+      ...useColumns(({ place }: Row) => place ?? {}, context.clock.wallMs()),
       ...(isShown ? [{ title: "FILES", dropOrder: 1, value: filesOf }] : []),
       ...(isLeased ? [{ title: "LEASED BY", dropOrder: 2, value: ({ place }: Row) => holdersOf(place?.leases) }] : []),
     ],
-    "no model is known there: headpond fs ls and headpond load look into the under store",
+    worker === undefined
+      ? "no model is known there: headpond fs ls and headpond load look into the under store"
+      : `${worker} caches no such model`,
   );
   showModelsAtSites(context, models);
 }
@@ -190,6 +213,7 @@ function rowsOf(model: ModelStatus, { selections = [], leases = [], ...place }: 
         place: place.place,
         state: "READY",
         ...status,
+        ...combinedUse([place]),
         ...(status.directory === undefined && defined({ verifying: place.verifying })),
         ...leasesWhere((directory) => directory === status.directory),
       },

@@ -5,11 +5,11 @@ import { defined } from "../../base/defined.ts";
 import type { JobId, WorkerId } from "../../base/ids.ts";
 import type { JobStatus, LoadPlan } from "../../base/jobs.ts";
 import type { LoadEstimate } from "../../base/models/estimate.ts";
+import type { FreedBytes } from "../../base/models/freed.ts";
 import type { ModelStatus, Revision } from "../../base/models/model-status.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import type { Wait } from "../../base/status/waits.ts";
 import type { Revocations } from "../../rpc/certificate-schemas.ts";
-import type { FreedBytes } from "../../rpc/master/jobs.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { Aliases } from "../aliases.ts";
 import { LoadJob, watchJob } from "../job.ts";
@@ -34,6 +34,10 @@ export type ModelsOptions = CallOptions & {
   readonly selection?: FileSelection | undefined;
   /** Of a model with more than 16 versions, only the newest 16 and the cached ones. */
   readonly isRecent?: boolean;
+  /** Only what the workers with this id, host or address cache. Throws `not-found` if none is live. */
+  readonly worker?: string | undefined;
+  /** Adds `lastUsedMs` and `protection` to the places that cache the model. */
+  readonly withUse?: boolean;
 };
 
 /** The result of `modelsPage`. */
@@ -310,8 +314,8 @@ export abstract class ModelsApi extends FilesApi {
    * const { models, next } = await client.modelsPage({ limit: 100 });
    */
   modelsPage(options: ModelsOptions = {}): Promise<ModelsPage> {
-    const { path, limit = Number.POSITIVE_INFINITY, readyOn, selection, isRecent } = options;
-    const query = defined({ path, readyOn, selection, isRecent });
+    const { path, limit = Number.POSITIVE_INFINITY, readyOn, selection, isRecent, worker, withUse } = options;
+    const query = defined({ path, readyOn, selection, isRecent, worker, withUse });
     const ask = async (): Promise<ModelsPage> => {
       const models: ModelStatus[] = [];
       let { after } = options;

@@ -54,16 +54,23 @@ export function getRoutes(clock: Clock): Route[] {
     {
       path: "/api/v1/models",
       operationId: "getModels",
-      summary: "Models and their state on each worker.",
+      summary: "Models, and their state, last use and protection on each worker.",
       query: {
         path: `${nameOrPath}: only models at or below it`,
+        worker: "a worker's id, host or address: only what it caches",
         limit: "maximum number of results",
         after: "the `next` of the previous page",
       },
       reply: methods.models.reply,
       serve: ({ request, handlers, context }) =>
         handlers.models(
-          optional({ path: query(request, "path"), after: query(request, "after"), limit: limitOf(request) }),
+          optional({
+            path: query(request, "path"),
+            worker: query(request, "worker"),
+            after: query(request, "after"),
+            limit: limitOf(request),
+            withUse: true,
+          }),
           context,
         ),
     },

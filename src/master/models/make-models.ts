@@ -30,7 +30,7 @@ import { WholeCommits, type WholeCommitsDependencies } from "./whole-commits.ts"
 
 export type ModelParts = ReturnType<typeof makeModels>;
 
-type Rules = Pick<ModelsDependencies, "isSeries" | "selections" | "wanted"> &
+type Rules = Pick<ModelsDependencies, "isSeries" | "selections" | "wanted" | "protection"> &
   Pick<VersionDirectoriesDependencies, "servedAsMain" | "isRejected" | "checkedForMain" | "isLostInRestore"> &
   Pick<WholeCommitsDependencies, "publishedIn" | "isTagAtHome"> & {
     /** The last one of a directory. */

@@ -11,10 +11,11 @@ import type { FileDescriptor } from "../../base/file.ts";
 import type { MountId, WorkerId } from "../../base/ids.ts";
 import { verificationOf } from "../../base/models/export-problems.ts";
 import { protectsFiles } from "../../base/models/leases.ts";
-import { type IsSeries, modelRoots } from "../../base/models/model-roots.ts";
+import { type IsSeries, marksModel, modelRoots } from "../../base/models/model-roots.ts";
 import { isExportOf, type ModelStatus, type SelectionStatus } from "../../base/models/model-status.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
-import { isWithin, type Path, rootPath } from "../../base/path.ts";
+import { baseName, isWithin, type Path, rootPath } from "../../base/path.ts";
+import { isWorkerNamed } from "../../base/status/node-names.ts";
 import { idsDigest } from "../../io/hash/ids-digest.ts";
 import type { SeparatedCopies } from "../sharing/separated-copies.ts";
 import type { SharingRule } from "../state/sharing-rule.ts";
@@ -24,6 +25,7 @@ import type { RegisteredWorker, WorkerRegistry } from "../workers/worker-registr
 import type { CachedModels } from "./cached-models.ts";
 import { newestVersions } from "./directory-index.ts";
 import { comparePaths, type ModelFinder, shortSeriesMax } from "./model-finder.ts";
+import { type ModelUseDependencies, withUse } from "./model-use.ts";
 import { defaultSelection, type Subset, sizeOf, subsetOf } from "./subsets.ts";
 import type { Model as ScannedModel } from "./unit-scan.ts";
 
@@ -45,7 +47,15 @@ type Model = {
   readonly subset?: string | undefined;
 };
 
-type Query = {
+export type StatusQuery = {
+  /** Normalized. The status then refers to the selected files. */
+  readonly selection?: FileSelection | undefined;
+  /** Only the entries of the workers with this id, host or address. */
+  readonly worker?: string | undefined;
+  readonly withUse?: boolean | undefined;
+};
+
+type Query = StatusQuery & {
   readonly limit?: number | undefined;
   /** The `next` of the previous page. */
   readonly after?: Path | undefined;
@@ -55,13 +65,11 @@ type Query = {
   readonly isRecent?: boolean | undefined;
   /** Only models that are READY on this worker, and only its entry. */
   readonly readyOn?: WorkerId | undefined;
-  /** Normalized. The status then refers to the selected files. */
-  readonly selection?: FileSelection | undefined;
 };
 
 type Place = ModelStatus["places"][number];
 
-export type ModelsDependencies = {
+export type ModelsDependencies = Pick<ModelUseDependencies, "protection"> & {
   readonly sharing: Pick<SharingRule, "namingOf">;
   readonly separated: Pick<SeparatedCopies, "isIdle" | "isCaching">;
   readonly finder: ModelFinder;
@@ -89,11 +97,11 @@ export class Models {
 
   /**
    * A page of the models at or below `path`, sorted by path. `next` is set if more follow. Throws `not-found` if a
-   * selection picks no weights of any of them.
+   * selection picks no weights of any of them, or if `worker` names none. With it, they are those that it caches.
    */
   async list(path: Path, query: Query = {}): Promise<{ models: ModelStatus[]; next?: Path }> {
     const { readyOn, selection, after, mayRead = () => true } = query;
-    const serving = this.#deps.registry.serving();
+    const serving = this.#serving(query.worker);
     const worker = serving.find(({ id }) => id === readyOn);
     if (readyOn !== undefined && worker === undefined) return { models: [] };
     const fitting = Math.ceil(modelLimits.placesMax / (worker === undefined ? serving.length : 1));
@@ -103,7 +111,7 @@ export class Models {
     let hasMore = false;
     let hasWeights = after !== undefined;
     let problem: HeadpondError | undefined;
-    for await (const found of await this.#candidates(path, query)) {
+    for await (const found of await this.#candidates(path, query, serving)) {
       await this.#deps.slices.pauseIfDue();
       if (!mayRead(found.path)) continue;
       const model = narrowed(this.#withSubsets(found, selectionsOf(found.path)), selection);
@@ -122,7 +130,8 @@ export class Models {
     const models: ModelStatus[] = [];
     await this.#deps.slices.forEach(
       page.sort((a, b) => compareText(a.path, b.path)),
-      (model) => void models.push(worker === undefined ? this.#statusOf(model) : this.#statusOn(model, worker)),
+      (model) =>
+        void models.push(worker === undefined ? this.#statusOf(model, query, serving) : this.#statusOn(model, worker)),
     );
     return { models, ...defined({ next }) };
   }
@@ -150,16 +159,21 @@ export class Models {
     return [...models.values()].filter(({ isFragment }) => isFragment !== true);
   }
 
+  /** The models of which the workers with this id, host or address cache weights. Throws `not-found` without any. */
+  async cachedOn(worker: string): Promise<ScannedModel[]> {
+    return Array.fromAsync(await this.#candidates(rootPath, { worker }, this.#serving(worker)));
+  }
+
   /** The known model that contains a path, if any. */
   holding(path: Path): Promise<ScannedModel | undefined> {
     return this.#deps.finder.holding(path);
   }
 
   /** Status of a given commit, which may have been overwritten since. */
-  statusOf(version: ScannedModel, selection?: FileSelection): ModelStatus {
+  statusOf(version: ScannedModel, { selection, ...query }: StatusQuery = {}): ModelStatus {
     const model = narrowed(this.#withSubsets(version, this.#deps.selections(false)(version.path)), selection);
     if (model instanceof HeadpondError) throw model;
-    return this.#statusOf(model);
+    return this.#statusOf(model, query, this.#serving(query.worker));
   }
 
   /** Like `list` with `readyOn`, for a given commit. */
@@ -170,24 +184,42 @@ export class Models {
     return status?.places[0]?.state === "READY" ? [status] : [];
   }
 
-  /** In the order of `comparePaths`. */
-  async #candidates(path: Path, query: Query): Promise<Iterable<ScannedModel> | AsyncIterable<ScannedModel>> {
-    const { readyOn, after, isRecent = false } = query;
+  #serving(name: string | undefined): RegisteredWorker[] {
+    const serving = this.#deps.registry.serving();
+    if (name === undefined) return serving;
+    const named = serving.filter(({ address }) => isWorkerNamed(name, address));
+    if (named.length > 0) return named;
+    throw new HeadpondError("not-found", `no live worker is named ${name}: see \`headpond status\``);
+  }
+
+  /** In the order of `comparePaths`. `serving` are the workers of `query.worker`. */
+  async #candidates(
+    path: Path,
+    { readyOn, worker, after, isRecent = false }: Query,
+    serving: readonly RegisteredWorker[],
+  ): Promise<Iterable<ScannedModel> | AsyncIterable<ScannedModel>> {
     const { finder } = this.#deps;
-    if (readyOn === undefined && !isRecent) return finder.within(path, after);
-    const models =
-      (await finder.inUnit(path)) ??
-      (readyOn === undefined ? await this.recent(path) : await this.#cachedWithin(path, readyOn));
-    return models
+    const on = readyOn !== undefined ? [{ id: readyOn }] : worker === undefined ? undefined : serving;
+    if (on === undefined && !isRecent) return finder.within(path, after);
+    const inUnit = await finder.inUnit(path);
+    const found = inUnit ?? (on === undefined ? await this.recent(path) : await this.#cachedWithin(path, on));
+    return (worker === undefined ? found : found.filter((model) => this.#isCachedOn(model, serving)))
       .filter((model) => after === undefined || comparePaths(model.path, after) > 0)
       .sort((a, b) => comparePaths(a.path, b.path));
   }
 
-  async #cachedWithin(path: Path, worker?: WorkerId): Promise<ScannedModel[]> {
+  async #cachedWithin(path: Path, workers?: readonly { readonly id: WorkerId }[]): Promise<ScannedModel[]> {
     const { finder, cached, wanted } = this.#deps;
-    const { directories, isComplete } = await (worker === undefined ? cached.within(path) : cached.on(worker));
-    const all = isComplete ? [...directories] : [...directories, ...wanted()];
+    const found = await Promise.all(workers?.map(({ id }) => cached.on(id)) ?? [cached.within(path)]);
+    const all = found.flatMap(({ directories, isComplete }) => [...directories, ...(isComplete ? [] : wanted())]);
     return finder.holdingEach(all.filter((directory) => isWithin(directory, path)));
+  }
+
+  #isCachedOn({ files }: ScannedModel, workers: readonly RegisteredWorker[]): boolean {
+    return files.some(({ path, inodeId, contentVersion }) => {
+      const holders = marksModel(baseName(path)) ? this.#deps.blockMap.holders(inodeId, contentVersion) : [];
+      return workers.some(({ id }) => holders.includes(id));
+    });
   }
 
   #withSubsets(found: ScannedModel, selections: readonly FileSelection[]): Model {
@@ -218,7 +250,7 @@ export class Models {
     return { idsDigest: digest, ...statusAt(model, [place]), ...defined({ naming }) };
   }
 
-  #statusOf(model: Model): ModelStatus {
+  #statusOf(model: Model, query: StatusQuery, workers: readonly RegisteredWorker[]): ModelStatus {
     const held = new Map<WorkerId, { bytes: number; complete: number }>();
     for (const { inodeId, contentVersion, sizeBytes, blockSizeBytes } of model.files) {
       this.#deps.blockMap.forEachHolder(inodeId, contentVersion, (id, coverage) => {
@@ -228,9 +260,9 @@ export class Models {
         held.set(id, part);
       });
     }
-    const places = this.#deps.registry
-      .serving()
-      .map((worker) => this.#placeOf(model, worker, held.get(worker.id) ?? { bytes: 0, complete: 0 }));
+    const places = workers.map((worker) =>
+      this.#placeOf(model, worker, held.get(worker.id) ?? { bytes: 0, complete: 0 }),
+    );
     places.sort((a, b) => (a.worker < b.worker ? -1 : 1));
     const { separated } = this.#deps;
     for (const place of separated.isIdle ? [] : places) {
@@ -238,7 +270,8 @@ export class Models {
       if (lacking.length > 0 && lacking.every(({ id }) => separated.isCaching(place.worker, id)))
         place.isSeparating = true;
     }
-    return statusAt(model, places);
+    const status = statusAt(model, places);
+    return query.withUse === true ? withUse(status, model.files, this.#deps) : status;
   }
 
   #placeOf(

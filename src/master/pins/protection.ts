@@ -6,6 +6,7 @@
 import { BoundedMap } from "../../base/bounded-map.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
+import type { ProtectedBy } from "../../base/models/model-status.ts";
 import { copiesOf, isWorkerStorage } from "../../base/worker-storage.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
@@ -112,6 +113,17 @@ export class Protection {
       if (this.pinBit(worker, version) !== true && !this.laterPins().wasNoted(version.id)) return undefined;
       searched ??= this.laterPins().search(version.id);
       return searched === "none" ? undefined : searched;
+    };
+  }
+
+  /** Like `reasonFor`, in the words of `headpond models`, and only where the copy cannot be evicted. */
+  shownFor(version: VersionKey): (worker: WorkerId) => ProtectedBy | undefined {
+    const reasonOn = this.reasonFor(version);
+    return (worker) => {
+      const reason = reasonOn(worker);
+      if (reason === undefined || !(setsPin[reason] || this.pinBit(worker, version) === true)) return undefined;
+      if (reason === "replica" || reason === "spare-replica" || reason === "archive") return "replica";
+      return reason === "policy" ? reason : "pin";
     };
   }
 

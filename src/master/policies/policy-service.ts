@@ -358,8 +358,15 @@ export class PolicyService {
         .leadingTo(model.path)
         .filter((alias) => (rollouts.earlier.servedBy(alias) ?? model.version) === model.version)
         .map(({ path }) => splitAlias(path).name);
+      // Workers keep a version in the same way for an alias as for a policy.
+      const isAliased = names.length > 0 || policy === undefined;
+      const renamed = (place: ModelStatus["places"][number]): typeof place =>
+        place.protection?.includes("policy") === true
+          ? { ...place, protection: place.protection.map((each) => (each === "policy" ? "alias" : each)) }
+          : place;
       return {
         ...model,
+        ...(isAliased && { places: model.places.map(renamed) }),
         ...(names.length === 0 ? {} : { aliases: names }),
         ...defined({ policy }),
       };

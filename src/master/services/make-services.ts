@@ -493,7 +493,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     mountHealth: health,
     archiver,
     activity,
-    summaries: new ModelSummaries({ models, policies, jobs, blockMap }),
+    summaries: new ModelSummaries({ models, policies, jobs, blockMap, slices: parts.state.slices }),
     readLeases,
     hooks: hooks.service,
     access: accessService,

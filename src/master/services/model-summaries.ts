@@ -1,7 +1,9 @@
 /** Finds models by name and counts their workers per region. Any master can answer, from its own state. */
 
 import { compareText } from "../../base/compare.ts";
+import { defined } from "../../base/defined.ts";
 import { versionLabel } from "../../base/models/model-label.ts";
+import { combinedUse, type ModelStatus } from "../../base/models/model-status.ts";
 import type { Path } from "../../base/path.ts";
 import { egressDomain } from "../../base/place.ts";
 import type { ModelSummary } from "../../base/status/summaries.ts";
@@ -10,15 +12,18 @@ import type { RequestOf } from "../../rpc/method.ts";
 import type { Jobs } from "../jobs/jobs.ts";
 import type { Models } from "../models/models.ts";
 import type { PolicyService } from "../policies/policy-service.ts";
+import type { TimeSlices } from "../state/time-slices.ts";
 import type { BlockMap } from "../workers/block-map.ts";
 
 const behindMax = 10;
+const copiesMax = 3;
 
 export type ModelSummariesDependencies = {
-  readonly models: Pick<Models, "recent" | "holding" | "statusOf">;
+  readonly models: Pick<Models, "recent" | "cachedOn" | "holding" | "statusOf">;
   readonly policies: Pick<PolicyService, "labelled">;
   readonly jobs: Pick<Jobs, "workersLoading">;
   readonly blockMap: Pick<BlockMap, "holders">;
+  readonly slices: Pick<TimeSlices, "forEach">;
 };
 
 export class ModelSummaries {
@@ -29,14 +34,14 @@ export class ModelSummaries {
   }
 
   /** The recent models (`Models.recent`) whose path contains `search`, ignoring case. Cached ones come first. */
-  async paths(search = ""): Promise<{ paths: Path[] }> {
+  async paths({ search = "", worker }: RequestOf<MasterMethods["modelPaths"]>): Promise<{ paths: Path[] }> {
     const { models, blockMap } = this.#deps;
     const wanted = search
       .trim()
       .toLowerCase()
       .replace(/^hf:\/\//, "");
     // The Hub mount spells `org/name` as `models--org--name`.
-    const found = (await models.recent()).filter(({ path }) =>
+    const found = (await (worker === undefined ? models.recent() : models.cachedOn(worker))).filter(({ path }) =>
       [path, path.replaceAll("--", "/"), versionLabel(path)].some((text) => text.toLowerCase().includes(wanted)),
     );
     const groups = Map.groupBy(
@@ -47,18 +52,26 @@ export class ModelSummaries {
   }
 
   /** In the order of `paths`. Those that are not models are left out. */
-  async of({ paths, withWorkers = false }: RequestOf<MasterMethods["modelSummaries"]>): Promise<ModelSummary[]> {
-    const { models, policies, jobs } = this.#deps;
+  async of({
+    paths,
+    withWorkers = false,
+    worker: named,
+  }: RequestOf<MasterMethods["modelSummaries"]>): Promise<ModelSummary[]> {
+    const { models, policies, jobs, slices } = this.#deps;
     const regionOf = new Map<string, string>();
     const wanted = [...new Set(paths)];
     const holding = await Promise.all(wanted.map((path) => models.holding(path as Path)));
     const found = holding.flatMap((model, i) => (model !== undefined && model.path === wanted[i] ? model : []));
-    const statuses = found.map((model) => models.statusOf(model));
+    const statuses: ModelStatus[] = [];
+    await slices.forEach(
+      found,
+      (model) => void statuses.push(models.statusOf(model, { worker: named, withUse: true })),
+    );
     return policies.labelled(statuses).map(({ places, ...model }, i) => {
       const loading = jobs.workersLoading(found[i]?.files ?? []);
       const regions = new Map<string, ModelSummary["regions"][number]>();
-      const behind: NonNullable<ModelSummary["behind"]> = [];
-      for (const { worker, place, state, bytes } of places) {
+      const copies: NonNullable<ModelSummary["copies"]> = [];
+      for (const { worker, place, state, bytes, lastUsedMs, protection, isPartlyProtected } of places) {
         const region = regionOf.getOrInsertComputed(place, () => egressDomain(place));
         const counts = regions.getOrInsertComputed(region, () => ({
           region,
@@ -69,16 +82,22 @@ export class ModelSummaries {
         }));
         const isArriving = loading.has(worker);
         counts.workers++;
-        if (state === "READY") counts.ready++;
-        else if (isArriving || state === "FILLING") {
-          counts[isArriving ? "arriving" : "partial"]++;
-          behind.push({ worker, bytes, isArriving });
-        }
+        if (state === "ABSENT" && !isArriving) continue;
+        const shown = state === "READY" ? "ready" : isArriving ? "arriving" : "partial";
+        counts[shown]++;
+        copies.push({ worker, state: shown, bytes, use: defined({ lastUsedMs, protection, isPartlyProtected }) });
       }
+      const behind = copies
+        .sort((a, b) => a.bytes - b.bytes)
+        .flatMap(({ worker, bytes, state }) =>
+          state === "ready" ? [] : { worker, bytes, isArriving: state === "arriving" },
+        );
       return {
         ...model,
         regions: [...regions.values()].sort((a, b) => compareText(a.region, b.region)),
-        ...(withWorkers ? { behind: behind.sort((a, b) => a.bytes - b.bytes).slice(0, behindMax) } : {}),
+        ...(withWorkers ? { behind: behind.slice(0, behindMax) } : {}),
+        copies: withWorkers ? copies : copies.slice(0, copiesMax),
+        use: combinedUse(places),
       };
     });
   }

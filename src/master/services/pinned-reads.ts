@@ -124,7 +124,11 @@ export function pinnedReads(
         const { readyOn, selection } = request;
         if (readyOn !== undefined && selection === undefined)
           return { models: policies.labelled(models.readyOn(version, readyOn)) };
-        return { models: policies.labelled([models.statusOf(version, normalizeSelection(selection))]) };
+        return {
+          models: policies.labelled([
+            models.statusOf(version, { ...request, selection: normalizeSelection(selection) }),
+          ]),
+        };
       })(request, context);
     },
     stat: (request, context) => {

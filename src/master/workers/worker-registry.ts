@@ -59,6 +59,9 @@ const beatMsMin = 1000;
 const beatMsMax = 10_000;
 const beatMsPerWorker = { leader: 1, standby: 5 };
 
+/** Models of one worker whose last use is known. */
+const usedModelsMax = 100_000;
+
 /** Range of list versions per term. */
 const listsPerTerm = 2 ** 22;
 
@@ -114,6 +117,7 @@ export type Heartbeat = {
   readonly notices?: TransferNotices;
   readonly originRequests?: readonly MountRequests[];
   readonly evictions?: readonly Eviction[];
+  readonly uses?: readonly { readonly path: string; readonly idleMs?: number }[];
 };
 
 export type RegisteredWorker = {
@@ -157,6 +161,8 @@ export type RegisteredWorker = {
   /** The leases on those. They outlast a restart, so the last known ones count until the first heartbeat. */
   leases?: readonly LeaseStatus[] | undefined;
   teamLeases?: readonly TeamLease[] | undefined;
+  /** When each cached model was last used, by this master's wall clock. A worker repeats all after it attaches. */
+  usedMs?: Map<string, number> | undefined;
   /** A new process has attached, and has sent no heartbeat yet. */
   hasRestarted?: boolean;
   /** Its current bottleneck. */
@@ -338,6 +344,7 @@ export class WorkerRegistry {
       const isRelabelled = JSON.stringify(known.labels) !== JSON.stringify(labels);
       known.labels = labels;
       known.isReporting = true;
+      known.usedMs = undefined;
       const { nextSequence } = known;
       sink.push(sameIncarnation && nextSequence !== undefined ? { ...welcome, nextSequence } : welcome);
       this.#see(known);
@@ -470,6 +477,11 @@ export class WorkerRegistry {
     worker.shown = beat.shown ?? changed?.slice(-shownModelsMax) ?? unchanged?.shown;
     worker.leases = beat.leases ?? unchanged?.leases;
     worker.teamLeases = beat.teamLeases ?? unchanged?.teamLeases;
+    for (const { path, idleMs } of beat.uses ?? []) {
+      const usedMs = (worker.usedMs ??= new Map());
+      if (idleMs === undefined) usedMs.delete(path);
+      else if (usedMs.size < usedModelsMax || usedMs.has(path)) usedMs.set(path, worker.seenWallMs - idleMs);
+    }
   }
 
   /** Returns the worker and records the contact. Throws `not-found` unless it is attached with this incarnation. */

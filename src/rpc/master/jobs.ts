@@ -6,6 +6,7 @@ import { DrainStatus } from "../../base/cluster.ts";
 import { JobStatus, LoadPlan } from "../../base/jobs.ts";
 import { EngineReply, EngineReport } from "../../base/models/engine-report.ts";
 import { LoadEstimate } from "../../base/models/estimate.ts";
+import { FreedBytes } from "../../base/models/freed.ts";
 import { LeaseIdSchema, LeaseStatus } from "../../base/models/leases.ts";
 import { ModelStatus } from "../../base/models/model-status.ts";
 import { Appended, Count, JobIdSchema, PathSchema, Type, WorkerIdSchema } from "../../base/schema.ts";
@@ -38,25 +39,10 @@ const maxListingAgeMs = Type.Optional(Count);
  * `pin`, at priority 5 or more.
  */
 const isStart = Type.Optional(Type.Boolean());
+/** Only what the workers with this id, host or address cache. */
+const cachedOn = Appended(Type.String({ maxLength: 300 }));
 export const LoadRequest = Type.Object({ ...firstLoadFields, selection, ...baseFields, maxListingAgeMs, isStart });
 export type LoadRequest = Static<typeof LoadRequest>;
-
-/** Totals of a `free` over all workers, and the files that it skipped because they are pinned or being loaded. */
-export const FreedBytes = Type.Object({
-  files: Count,
-  bytes: Count,
-  skippedPinned: Count,
-  skippedLoading: Type.Optional(Count),
-  /** Files that a program has open or has hard-linked on a worker. They are freed when that use ends. */
-  skippedInUse: Type.Optional(Count),
-  /** Files of models that are leased on a worker. They are freed when the last lease ends. */
-  skippedLeased: Type.Optional(Count),
-  /** Files whose bytes a cached version outside the path uses too. Absent if there are none. */
-  skippedShared: Type.Optional(Count),
-  /** Workers that may have some of the files, and are not connected. Absent if there are none. */
-  unreached: Type.Optional(Type.Array(WorkerIdSchema)),
-});
-export type FreedBytes = Static<typeof FreedBytes>;
 
 export const jobMethods = {
   planLoad: unary("The plan of a load, without starting it.", LoadRequest, LoadPlan),
@@ -79,13 +65,17 @@ export const jobMethods = {
   /** The paths of the models whose name contains `search`. Cached models come first. Any master answers. */
   modelPaths: unary(
     "The paths of the models whose name contains a text.",
-    Type.Object({ search: Type.Optional(Type.String({ maxLength: 4096 })) }),
+    Type.Object({ search: Type.Optional(Type.String({ maxLength: 4096 })), worker: cachedOn }),
     Type.Object({ paths: Type.Array(PathText) }),
   ),
   /** The state of some models, counted per region. Any master answers. */
   modelSummaries: unary(
     "The state of some models, counted per region.",
-    Type.Object({ paths: Type.Array(PathText, { maxItems: 100 }), withWorkers: Type.Optional(Type.Boolean()) }),
+    Type.Object({
+      paths: Type.Array(PathText, { maxItems: 100 }),
+      withWorkers: Type.Optional(Type.Boolean()),
+      worker: cachedOn,
+    }),
     Type.Object({ models: Type.Array(ModelSummary) }),
   ),
   /** This master's last hour of throughput, oldest first, and its latest events, newest first. */
@@ -166,6 +156,9 @@ export const jobMethods = {
       after: Type.Optional(PathText),
       /** Of a model with many versions, only the newest and the cached ones. */
       isRecent: Type.Optional(Type.Boolean()),
+      worker: cachedOn,
+      /** Adds the last use and the protection of each copy. */
+      withUse: Appended(Type.Boolean()),
     }),
     Type.Object({
       models: Type.Array(ModelStatus),

@@ -142,6 +142,10 @@ export const workerMethods = {
       /** The last `revoked.cursor` from this master, or empty. */
       revokedCursor: Appended(Type.String({ maxLength: 64 })),
       failedReads: Appended(Type.Array(FailedRead, { maxItems: 1000 })),
+      /** The cached models whose last use has changed since the last heartbeat. Without `idleMs`, one has left. */
+      uses: Appended(
+        Type.Array(Type.Object({ path: Type.String(), idleMs: Type.Optional(Count) }), { maxItems: shownModelsMax }),
+      ),
     }),
     Type.Object({
       workersVersion: Count,

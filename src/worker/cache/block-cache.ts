@@ -299,6 +299,11 @@ export class BlockCache {
     return Math.max(0, ...healthy.map(({ capacityBytes }) => capacityBytes));
   }
 
+  /** When each cached model was last used, by the monotonic clock. */
+  lastUses(): Map<string, number> {
+    return this.#space.lastUses();
+  }
+
   /** Reserved space that eviction cannot free now; see `CacheSpace.unevictableBytes`. */
   keptBytes(except: (file: CachedFile) => boolean = () => false): number {
     return this.#space.unevictableBytes(except);

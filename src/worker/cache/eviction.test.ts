@@ -30,6 +30,7 @@ class Files {
       keepsVersion: more.isInUse === true,
       isReplaced: false,
       lastAccessMs,
+      usedMs: lastAccessMs,
       ...unused,
       ...more,
     });

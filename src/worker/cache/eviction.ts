@@ -22,6 +22,8 @@ export type EvictionState = {
   readonly bytes: number;
   readonly holdCount: number;
   readonly lastAccessMs: number;
+  /** Like `lastAccessMs`, which is no time for a hold that is in use without a reader. */
+  readonly usedMs: number;
   readonly isComplete: boolean;
   /** Pinned, open, leased, or protected by a job or a fill. */
   readonly isInUse: boolean;
@@ -61,6 +63,8 @@ type Group<Hold> = {
   incompleteCount: number;
   readCount: number;
   lastAccessMs: number;
+  /** The latest `usedMs` of its entries. Undefined after a change. */
+  usedMs?: number | undefined;
 };
 
 /** The unused holds of a group in one directory. */
@@ -113,6 +117,18 @@ export class EvictionOrder<Hold> {
   inUse(): ReadonlySet<Hold> {
     this.#update();
     return this.#inUse;
+  }
+
+  /** When each model was last used. */
+  lastUses(): Map<string, number> {
+    this.#update();
+    const uses = new Map<string, number>();
+    for (const [model, group] of this.#groups) {
+      if (model === undefined || model === earlierCommits) continue;
+      group.usedMs ??= group.entries.values().reduce((latest, { state }) => Math.max(latest, state.usedMs), -Infinity);
+      uses.set(model, group.usedMs);
+    }
+    return uses;
   }
 
   /** An upper bound: it includes the files that a version with a reader shares with a more recent one. */
@@ -248,6 +264,7 @@ export class EvictionOrder<Hold> {
   #changeGroup(group: Group<Hold>, change: () => void): void {
     for (const share of group.shares.values()) if (share.queue.shares.delete(share)) share.queue.bytes -= share.bytes;
     change();
+    group.usedMs = undefined;
     const isWhole = isWholeModel(group);
     if (isWhole && group.readCount > 0) return;
     for (const share of group.shares.values()) {

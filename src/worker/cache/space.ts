@@ -164,6 +164,10 @@ export class CacheSpace {
     }
   }
 
+  lastUses(): Map<string, number> {
+    return this.#order.lastUses();
+  }
+
   /** Whether a model may be READY with the file. */
   isOfModel(file: CachedFile): boolean {
     const latest = this.holds.latest(file);
@@ -467,6 +471,7 @@ export class CacheSpace {
       bytes: isLatest ? reservation.bytes : 0,
       holdCount: isLatest ? holds.count(file) : 0,
       lastAccessMs: isInUse && !isRead ? -Infinity : holds.usedMs(hold),
+      usedMs: holds.usedMs(hold),
       isComplete: !isLatest || file.isComplete,
       isInUse,
       // The reader of a shared file may be that of any version.

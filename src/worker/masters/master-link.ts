@@ -20,7 +20,7 @@ import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { RevokedCertificate } from "../../io/tls/revoked-certificates.ts";
 import type { AccessUpdates } from "../../rpc/access-updates.ts";
-import { refusalLengthMax } from "../../rpc/master/workers.ts";
+import { refusalLengthMax, shownModelsMax } from "../../rpc/master/workers.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
 import { ChangeSet } from "../cache/change-set.ts";
@@ -110,6 +110,8 @@ export type WorkerView = {
   readonly labels?: Labels;
   address(): WorkerAddress;
   heartbeat(): Omit<HeartbeatRequest, "workerId" | "incarnation">;
+  /** Of each cached model, by the monotonic clock. */
+  lastUses?(): ReadonlyMap<string, number>;
   holdings(): Iterable<Holding>;
   /** Undefined if nothing of the version is cached. */
   holding(id: Holding["id"]): Holding | undefined;
@@ -341,6 +343,7 @@ export class MasterLink {
     let sent: Pick<HeartbeatRequest, "shown" | "leases"> = {};
     let known: Pick<HeartbeatRequest, "aliases"> = {};
     let revokedCursor = "";
+    const sentUses = new Map<string, number>();
     /** The exports in the master's order, if it takes their changes. */
     let atMaster: readonly ShownModel[] | undefined;
     while (!signal.aborted) {
@@ -367,6 +370,7 @@ export class MasterLink {
         ...(changes ? { ...withoutShown, shownChanges: changes } : changed),
         ...known,
         revokedCursor,
+        uses: takeChangedUses(sentUses, worker.lastUses?.() ?? sentUses, clock.monotonicMs()),
         wallMs: clock.wallMs(),
       });
       this.#deps.onAccess?.(access);
@@ -449,4 +453,16 @@ export class MasterLink {
     });
     this.#hasAnswered = isWhole;
   }
+}
+
+/** Brings `sent` up to date, as far as one heartbeat can, and returns the changes. */
+function takeChangedUses(sent: Map<string, number>, uses: ReadonlyMap<string, number>, nowMs: number) {
+  const paths = [...sent.keys().filter((path) => !uses.has(path))];
+  for (const [path, usedMs] of uses) if (sent.get(path) !== usedMs) paths.push(path);
+  return paths.slice(0, shownModelsMax).map((path) => {
+    const usedMs = uses.get(path);
+    if (usedMs === undefined) sent.delete(path);
+    else sent.set(path, usedMs);
+    return usedMs === undefined ? { path } : { path, idleMs: Math.max(0, Math.round(nowMs - usedMs)) };
+  });
 }
