@@ -320,6 +320,7 @@ export function makeMaster(context: MasterContext) {
     // Only the leader knows the errors of archives and under stores, how long pods have waited, and what is protected.
     consoleHandlers: forwarding.wrap(handlers, ["clusterStatus", "mountHealth", "activity", "modelSummaries"]),
     hooks: hooks.incoming,
+    audit: context.audit,
     openModelLayer: context.openModelLayer,
     metrics,
     clock,

@@ -30,7 +30,7 @@ export function modelLayerOf({ clock, network }: { readonly clock: Clock; readon
         if (model.commit === undefined) await client().stat(path, { signal: caller.signal });
         return model;
       },
-      path: (name, use) => pathOfName(client(), name, use, options()),
+      path: (name, use, how) => pathOfName(client(), name, use, { ...options(), ...how }),
       patterns: async (names, given) => {
         const named = [];
         for (const name of names) named.push(await patternOfName(client(), name, options()));

@@ -96,7 +96,7 @@ export class HubMount {
     const found = await this.find(repository, revision);
     if (found !== undefined) return found;
     // The Hub may have been unmounted in the meantime.
-    if (!(await this.#isMounted())) {
+    if (!(await this.isMounted())) {
       this.#mounting = undefined;
       await this.mount();
       const again = await this.find(repository, revision);
@@ -137,18 +137,18 @@ export class HubMount {
   }
 
   async #ensureMount(): Promise<void> {
-    if (await this.#isMounted()) return;
+    if (await this.isMounted()) return;
     const options = hubMountOptions(this.#settings);
     try {
       await this.#client.mount(this.path, wholeHubUri, { readOnly: true, options });
     } catch (error) {
       // Another process mounted it concurrently.
-      if (!isHeadpondError(error, "already-exists") || !(await this.#isMounted())) throw error;
+      if (!isHeadpondError(error, "already-exists") || !(await this.isMounted())) throw error;
     }
   }
 
   /** Throws if the path has a different mount. Another cluster's Hub mount, such as home's at a site, counts too. */
-  async #isMounted(): Promise<boolean> {
+  async isMounted(): Promise<boolean> {
     const mount = (await this.#client.mounts(this.#call)).find(({ path }) => path === this.path);
     if (mount === undefined) return false;
     if (mount.uri === wholeHubUri || mount.uri.startsWith("headpond://")) return true;

@@ -35,6 +35,11 @@ export type ResolveModelOptions = CallOptions & {
    * @internal
    */
   readonly isForAnother?: boolean;
+  /**
+   * For a preview: fail with the `problem` `hub-unmounted` instead of mounting the Hub.
+   * @internal
+   */
+  readonly isPreview?: boolean;
   /** Overrides the masters' `hub.*` settings. They matter mainly if the Hub has not been mounted yet. */
   readonly hub?: Partial<HubSettings>;
 };
@@ -92,6 +97,7 @@ type Lookup = {
   readonly settings: HubSettings;
   readonly offline: boolean;
   readonly isForAnother: boolean;
+  readonly isPreview: boolean;
   readonly token: string | undefined;
   readonly onWarning: (warning: string) => void;
 };
@@ -109,7 +115,7 @@ const listingTimeoutMs = 10_000;
 export async function resolveModel(
   client: NameClient,
   model: string,
-  { hubToken, offline = false, isForAnother = false, hub: overrides, ...call }: ResolveModelOptions,
+  { hubToken, offline = false, isForAnother = false, isPreview = false, hub: overrides, ...call }: ResolveModelOptions,
 ): Promise<ResolvedModel> {
   if (hubToken !== undefined) client.useHubToken(hubToken);
   const named = parseModelName(model);
@@ -120,7 +126,7 @@ export async function resolveModel(
   const onWarning = (text: string): void => {
     warning = text;
   };
-  const lookup = { client, call, settings, offline, isForAnother, token: hubToken, onWarning };
+  const lookup = { client, call, settings, offline, isForAnother, isPreview, token: hubToken, onWarning };
   if (named.kind === "path") return locatePath(lookup, named.path);
   const { repository, revision, quantization } = named;
   const literal = await directoryWithColon(lookup, named);
@@ -324,6 +330,8 @@ async function findOnHub(
   const { call, settings, offline, token } = lookup;
   if (offline) return hub.find(repository, revision, { ...call, consistency: "local" }).catch(ignoring("denied"));
   if (settings.endpoint === "off") return undefined;
+  if (lookup.isPreview && !(await hub.isMounted()))
+    throw new HeadpondError("unsupported", "the Hub is not mounted", { details: { problem: "hub-unmounted" } });
   try {
     if (lookup.isForAnother) {
       await hub.open(repository);

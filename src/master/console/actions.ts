@@ -1,50 +1,19 @@
-/**
- * The changes that the console can make. Each is described before it runs: its effect, and the equivalent command. It
- * then calls the same handler as that command, so it needs the same permission and is audited in the same way.
- */
+/** The console's actions by name, and those on loads, caches, workers, budgets and masters. */
 
-import { defined } from "../../base/defined.ts";
 import { formatAmount, parseBudgetLimit } from "../../base/egress/budget.ts";
 import { formatDollars } from "../../base/egress/price-input.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { JobId, WorkerId } from "../../base/ids.ts";
 import type { LoadPlan } from "../../base/jobs.ts";
-import { splitAlias } from "../../base/models/aliases.ts";
-import { type RolloutAction, versionText } from "../../base/models/rollouts.ts";
-import { isSameVersion } from "../../base/models/version-identity.ts";
+import { describeFreed } from "../../base/models/freed.ts";
+import { versionLabel } from "../../base/models/model-label.ts";
 import { parsePath } from "../../base/path.ts";
 import { formatBytes, formatCount } from "../../base/units.ts";
-import { isNewer } from "../rollout/holds.ts";
-import { duration, facts, sentence } from "./components.ts";
+import type { Action, Described } from "./action.ts";
+import { aliasActions } from "./alias-actions.ts";
+import { card, duration, facts, modelLink, prose } from "./components.ts";
 import { address, type Content, html } from "./html.ts";
-import { parameter, type Visit, wholeParameter } from "./view.ts";
-
-/** A parameter that the user types. Changing one describes the action again. */
-export type Field = {
-  readonly name: string;
-  readonly label: string;
-  readonly initial?: string;
-  readonly example?: string;
-};
-
-export type Described = {
-  readonly effect: Content;
-  /** The words after `headpond`. */
-  readonly command: readonly string[];
-  /** Parameters that tie the action to the state that was described. */
-  readonly bound?: Readonly<Record<string, string>>;
-  readonly details?: Content;
-  readonly isImpossible?: boolean;
-  /** Returns the address to show next. `requestId` is the same if the form is sent twice. */
-  readonly run: (requestId: string) => Promise<string>;
-};
-
-export type Action = {
-  readonly title: string;
-  readonly fields?: readonly Field[];
-  /** Changes nothing. Throws if the parameters are wrong. */
-  readonly describe: (visit: Visit) => Promise<Described>;
-};
+import { attempt, type Page, parameter, type Visit, wholeParameter } from "./view.ts";
 
 const pathOf = ({ query }: Visit): string => parsePath(parameter(query, "path"));
 const jobOf = ({ api, context, query }: Visit) => api.job({ id: wholeParameter(query, "id") as JobId }, context);
@@ -52,19 +21,24 @@ const jobOf = ({ api, context, query }: Visit) => api.job({ id: wholeParameter(q
 const load: Action = {
   title: "Load",
   fields: [
-    { name: "path", label: "Path of the model", example: "/models/acme/chat" },
+    { name: "path", label: "Model", example: "Qwen/Qwen3-0.6B, acme/chat@prod or a path" },
     { name: "to", label: "Workers", initial: "all", example: "all, 4, region=us-east-1 or worker=gpu-17" },
     { name: "weights", label: "Weights", initial: "all", example: "all, auto, safetensors or gguf:Q4_K_M" },
   ],
   describe: async (visit) => {
     const { api, context, query } = visit;
-    const path = pathOf(visit);
-    const to = parameter(query, "to");
-    const weights = parameter(query, "weights");
+    const name = parameter(query, "path");
+    const named = await attempt(() => visit.resolve(name, "load", { isPreview: true }));
+    if (named instanceof HeadpondError && named.details?.["problem"] === "hub-unmounted") return lookUp(visit, name);
+    if (named instanceof HeadpondError) throw named;
+    const { path, selection } = named;
+    const to = parameter(query, "to").trim();
+    const typed = parameter(query, "weights").trim();
+    const weights = typed === "all" ? (selection?.weights ?? typed) : typed;
     const request = { path, to, isStart: false, ...(weights === "all" ? {} : { selection: { weights } }) };
     const plan = await api.planLoad(request, context);
     return {
-      effect: `Loads ${formatBytes(plan.bytes)} of ${path} onto ${formatCount(plan.workers.length, "worker")}.`,
+      effect: `Loads ${formatBytes(plan.bytes)} of ${versionLabel(path)} onto ${formatCount(plan.workers.length, "worker")}.`,
       command: ["load", path, "--to", to, ...(weights === "all" ? [] : ["--weights", weights])],
       details: planDetails(plan),
       isImpossible: plan.problems.length > 0,
@@ -73,10 +47,26 @@ const load: Action = {
   },
 };
 
+/** The first use of the Hub mounts it, which a preview must not do. */
+function lookUp({ query, resolve }: Visit, name: string): Described {
+  return {
+    effect: `To look for ${name} on the Hugging Face Hub, the cluster mounts the Hub read-only. The plan of the load follows.`,
+    command: ["load", name, "--plan"],
+    button: "Mount the Hub",
+    run: async () => {
+      await resolve(name, "load");
+      const [to, weights] = [parameter(query, "to"), parameter(query, "weights")];
+      return address("action", { name: "load", path: name, to, weights });
+    },
+  };
+}
+
 const cancel: Action = {
   title: "Cancel load",
   describe: async (visit) => {
-    const { id, path } = await jobOf(visit);
+    const { id, path, state } = await jobOf(visit);
+    if (state !== "running" && state !== "planning")
+      throw new HeadpondError("invalid", `load ${id} has ended: ${state}`);
     return {
       effect: `Stops loading ${path}. What has arrived stays cached.`,
       command: ["jobs", "cancel", String(id)],
@@ -102,8 +92,7 @@ function onPath(
   title: string,
   words: readonly string[],
   effect: string,
-  next: string,
-  run: (visit: Visit, path: string, requestId: string) => unknown,
+  run: (visit: Visit, path: string, requestId: string) => Promise<string | Page>,
 ): Action {
   return {
     title,
@@ -112,12 +101,16 @@ function onPath(
       return {
         effect: effect.replace("PATH", () => path),
         command: [...words, path],
-        run: async (requestId) => {
-          await run(visit, path, requestId);
-          return address(next, { path });
-        },
+        run: (requestId) => run(visit, path, requestId),
       };
     },
+  };
+}
+
+function pin(pinned: boolean): Parameters<typeof onPath>[3] {
+  return async ({ api, context }, path, requestId) => {
+    await api.pin({ path, pinned, requestId }, context);
+    return address("model", { path });
   };
 }
 
@@ -136,88 +129,6 @@ function drain(isCancelled: boolean): Action {
     },
   };
 }
-
-const alias: Action = {
-  title: "Set alias",
-  fields: [{ name: "alias", label: "Alias", example: "/models/acme/chat@prod" }],
-  describe: async ({ api, context, query }) => {
-    const path = parsePath(parameter(query, "alias"));
-    const target = parsePath(parameter(query, "target"));
-    splitAlias(path);
-    return {
-      effect: `Points ${path} to ${target}, as soon as that is READY wherever the alias's current version is.`,
-      command: ["alias", "set", path, target, "--when-ready"],
-      run: async () => {
-        await api.setAlias({ path, target, whenReady: true }, context);
-        return address("model", { path: target });
-      },
-    };
-  },
-};
-
-function onRollout(title: string, action: RolloutAction, effect: string): Action {
-  return {
-    title,
-    describe: async ({ api, context, query }) => {
-      const path = parsePath(parameter(query, "alias"));
-      const wave = query.has("wave") ? wholeParameter(query, "wave") : undefined;
-      return {
-        effect: effect.replace("NAME", () => path),
-        command: ["rollout", action, path],
-        run: async () => {
-          await api.changeRollout(
-            { path, action, ...defined({ version: query.get("version") ?? undefined, wave }) },
-            context,
-          );
-          return address("rollouts", { q: path });
-        },
-      };
-    },
-  };
-}
-
-const rollback: Action = {
-  title: "Roll back",
-  describe: async ({ api, context, query }) => {
-    const path = parsePath(parameter(query, "alias"));
-    const { series } = splitAlias(path);
-    const now = (await api.aliases({ path: series }, context)).aliases.find((each) => each.path === path);
-    const { previous: before, serving, rows = [] } = (await api.rollouts({ path }, context)).rollouts[0] ?? {};
-    if (before === undefined) throw new HeadpondError("not-found", `${path} has no earlier version`);
-    // Only a version that was overwritten in place is identified by its commit.
-    const commit = before.path === series && before.commit !== undefined ? { commit: before.commit } : {};
-    // A form that is sent twice, or after another switch, must not roll back a second step.
-    const ifVersion = query.has("ifVersion") ? wholeParameter(query, "ifVersion") : now?.version;
-    if (query.has("to") && query.get("to") !== before.path)
-      throw new HeadpondError("version-mismatch", `${path} has moved since this form was opened`);
-    const left = [serving, ...rows.map((row) => row.serving)].flatMap((each) =>
-      each === undefined || isSameVersion(each, before, series) || isNewer(before, each, series)
-        ? []
-        : versionText(path, each),
-    );
-    const rejects = left.length === 0 ? "" : ` Rejects ${[...new Set(left)].join(" and ")}: no policy returns to it.`;
-    return {
-      effect: `Points ${path} back to ${before.path}${commit.commit === undefined ? "" : ` at ${commit.commit.slice(0, 12)}`}, as soon as that is READY wherever the current version is.${rejects}`,
-      command: ["rollback", path],
-      bound: ifVersion === undefined ? { to: before.path } : { ifVersion: String(ifVersion) },
-      run: async () => {
-        await api.setAlias(
-          {
-            path,
-            target: before.path,
-            ...commit,
-            ...defined({ ifVersion }),
-            whenReady: true,
-            check: true,
-            rollback: true,
-          },
-          context,
-        );
-        return address("model", { path: before.path });
-      },
-    };
-  },
-};
 
 const budget: Action = {
   title: "Change limit",
@@ -261,49 +172,30 @@ export const actions: ReadonlyMap<string, Action> = new Map(
     load,
     cancel,
     retry,
-    alias,
-    rollback,
-    promote: onRollout("Promote", "promote", "Approves the running wave of NAME, so that the next one switches."),
-    abort: onRollout(
-      "Abort",
-      "abort",
-      "Rejects the version that NAME is rolling out. The clusters that serve it go back.",
-    ),
-    "retry-rollout": onRollout("Retry", "retry", "Sends the rejected version of NAME through its waves again."),
-    pause: onRollout("Pause", "pause", "Keeps policies from moving NAME, here and at the sites. Loads continue."),
-    resume: onRollout("Resume", "resume", "Lets policies move NAME again, and sites follow it."),
+    ...aliasActions,
     budget,
     transfer,
     drain: drain(false),
     undrain: drain(true),
-    pin: onPath(
-      "Pin",
-      ["fs", "pin"],
-      "Protects PATH from eviction on every worker that caches it.",
-      "model",
-      ({ api, context }, path, requestId) => api.pin({ path, pinned: true, requestId }, context),
-    ),
-    unpin: onPath(
-      "Unpin",
-      ["fs", "unpin"],
-      "Lets workers evict PATH when they need the space.",
-      "model",
-      ({ api, context }, path, requestId) => api.pin({ path, pinned: false, requestId }, context),
-    ),
+    pin: onPath("Pin", ["fs", "pin"], "Protects PATH from eviction on every worker that caches it.", pin(true)),
+    unpin: onPath("Unpin", ["fs", "unpin"], "Lets workers evict PATH when they need the space.", pin(false)),
     free: onPath(
       "Free",
       ["free"],
-      "Evicts PATH from all workers, except where it is pinned, leased or being loaded. Its store is not changed.",
-      "model",
-      ({ api, context }, path) => api.free({ path }, context),
+      "Evicts PATH from all workers, except where it is protected or being loaded. Its store is not changed.",
+      async ({ api, context }, path) => {
+        const lines = describeFreed(await api.free({ path }, context)).map((line) => html`<p>${prose(line)}</p>`);
+        const body = card("Result", html`<div class="padded" role="status">${lines}${modelLink(path)}</div>`);
+        return { title: "Free", section: "models", isStatic: true, body };
+      },
     ),
     sync: onPath(
       "Sync",
       ["fs", "sync", "-R"],
       "Lists everything at or below PATH in its store again.",
-      "files",
-      async ({ api, context }, path) => {
+      async ({ api, context, query }, path) => {
         for await (const _ of api.sync({ path, recursive: true }, context));
+        return query.get("show") === "models" ? address("models") : address("files", { path });
       },
     ),
   }),
@@ -326,8 +218,6 @@ function planDetails({
       ["Time at best", boundSeconds === 0 ? "nothing to move" : duration(boundSeconds)],
       ["Price", unpriced === undefined ? known : `unknown, at least ${formatDollars(egress?.dollars ?? 0)}`],
     ),
-    [...exceeded.map(({ message }) => message), ...problems].map(
-      (text) => html`<p class="banner">${sentence(text)}</p>`,
-    ),
+    [...exceeded.map(({ message }) => message), ...problems].map((text) => html`<p class="banner">${prose(text)}</p>`),
   ];
 }

@@ -19,13 +19,15 @@ type DomNode = {
   replaceWith(other: DomNode): void;
   append(child: DomNode): void;
   remove(): void;
-  focus(): void;
+  focus(options?: { preventScroll: boolean }): void;
+  contains(other: DomNode): boolean;
+  querySelectorAll(selector: string): Iterable<DomNode>;
   querySelector(selector: string): DomNode | null;
   addEventListener(type: string, listener: (event: DomEvent) => void): void;
 };
 type DomEvent = { readonly key?: string; readonly target: DomNode; preventDefault(): void };
 type Browser = {
-  readonly document: DomNode;
+  readonly document: DomNode & { readonly activeElement: DomNode };
   readonly location: { readonly href: string; reload(): void };
   readonly DOMParser: new () => { parseFromString(text: string, type: string): DomNode };
 };
@@ -41,6 +43,8 @@ function run({ document, location, DOMParser }: Browser): void {
     event.preventDefault();
     document.querySelector("#search")?.focus();
   });
+  // A confirmation that no longer matches its options goes away until the next preview.
+  main?.addEventListener("input", () => main.querySelector("#confirm")?.remove());
   if (main === null || toggle === null) return;
 
   const patch = (shown: DomNode, fresh: DomNode): void => {
@@ -65,6 +69,16 @@ function run({ document, location, DOMParser }: Browser): void {
     for (const old of olds.slice(freshNodes.length)) old.remove();
   };
 
+  /** Nodes are patched by position, so a new row gives a link another target. The focus stays with the target. */
+  const update = (fresh: DomNode): void => {
+    const focused = document.activeElement;
+    const href = main.contains(focused) ? focused.getAttribute("href") : null;
+    patch(main, fresh);
+    if (href === null || (main.contains(focused) && focused.getAttribute("href") === href)) return;
+    const same = [...main.querySelectorAll("a")].find((link) => link.getAttribute("href") === href);
+    (same ?? main).focus({ preventScroll: true });
+  };
+
   let isLive = true;
   let updated = new Date();
   const show = (isOffline: boolean): void => {
@@ -77,7 +91,7 @@ function run({ document, location, DOMParser }: Browser): void {
     if (response.status === 401) return location.reload();
     const fresh = new DOMParser().parseFromString(await response.text(), "text/html").querySelector("main");
     if (fresh === null) throw new Error("the response is not a page of the console");
-    if (isLive) patch(main, fresh);
+    if (isLive) update(fresh);
     updated = new Date();
     show(false);
   };

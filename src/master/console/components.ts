@@ -184,11 +184,12 @@ export function duration(seconds: number): string {
     : formatDuration(Math.max(60, seconds) * 1000).replace(/ 0[smh]$/, "");
 }
 
-export function filterForm({ view, query }: Visit, label: string): Html {
+/** `more` are further fields. */
+export function filterForm({ view, query }: Visit, label: string, more?: Content): Html {
   const kept = [...query]
     .filter(([name]) => ["sort", "state", "cause"].includes(name))
     .map(([name, value]) => html`<input type="hidden" name="${name}" value="${value}">`);
-  return html`<form class="filter" action="${address(view)}">${kept}<input type="search" name="q" value="${query.get("q") ?? ""}" aria-label="${label}" placeholder="${label}"><button>Filter</button></form>`;
+  return html`<form class="filter" action="${address(view)}">${kept}<input type="search" name="q" value="${query.get("q") ?? ""}" aria-label="${label}" placeholder="${label}">${more}<button>Filter</button></form>`;
 }
 
 /** The rows of the requested page, and links to its neighbours. */
@@ -215,7 +216,7 @@ export function orReason<T>(visit: Visit, result: T | HeadpondError, render: (va
 }
 
 export function reasonOf(visit: Visit, error: HeadpondError): Content {
-  if (error.code !== "not-leader") return sentence(error.message);
+  if (error.code !== "not-leader") return prose(error.message);
   const leader = visit.cluster.masters.find(({ role, reachable }) => role === "leader" && reachable !== false);
   if (leader?.http === undefined) return "Only the leader has this, and there is no leader at the moment.";
   const same = address(visit.view, Object.fromEntries(visit.query)).slice(1);
@@ -225,6 +226,9 @@ export function reasonOf(visit: Visit, error: HeadpondError): Content {
 export function sentence(text: string): string {
   return `${text.replace(/^[a-z](?=[a-z]* )/, (first) => first.toUpperCase())}${/[.?!]$/.test(text) ? "" : "."}`;
 }
+
+/** A message as a sentence, with its commands as code. */
+export const prose = (message: string): Content => withCode(sentence(message));
 
 /** Shows the parts of a message that stand in backticks as code. */
 export function withCode(text: string): Content {

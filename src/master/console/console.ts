@@ -5,22 +5,25 @@
  * this console's pages contain.
  */
 
-import { mayDo } from "../../base/auth/access.ts";
+import { anonymousCaller, mayDo, reachOf } from "../../base/auth/access.ts";
+import type { Audit } from "../../base/auth/audit.ts";
 import { errorTable, HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { Path } from "../../base/path.ts";
 import { hashText } from "../../base/rendezvous.ts";
+import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
 import { refuseCrossSiteRequest } from "../../io/http/foreign-pages.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
+import { timeoutSignal } from "../../io/timeout-signal.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { Handlers, RequestContext } from "../../rpc/server.ts";
-import { actionOf, actionPage } from "./action-page.ts";
+import { actionPage, commandLine, confirmedAction, previewOf } from "./action-page.ts";
 import { browserScript } from "./browser-script.ts";
 import { duration, empty, reasonOf } from "./components.ts";
 import { costs, costsCsv } from "./costs.ts";
 import { events } from "./events.ts";
-import type { Html } from "./html.ts";
+import { address, type Html } from "./html.ts";
 import { framedPage, logo, signInPage } from "./layout.ts";
 import { load, loads } from "./loads.ts";
 import { masters } from "./masters.ts";
@@ -33,11 +36,12 @@ import { contextOf, type PageSessions, randomId } from "./sessions.ts";
 import { sites } from "./sites.ts";
 import { style } from "./style.ts";
 import { teams } from "./teams.ts";
-import { type Page, parameter, type View, type Visit } from "./view.ts";
+import { attempt, type Page, parameter, type View, type Visit } from "./view.ts";
 import { waiting } from "./waits.ts";
 import { worker, workers } from "./workers.ts";
 
 const formBytesMax = 64 * 1024;
+const lookupWaitMs = 3000;
 
 export const views: ReadonlyMap<string, View> = new Map(
   Object.entries({
@@ -72,6 +76,9 @@ const policy =
 
 export type ConsoleDependencies = {
   readonly handlers: Handlers<MasterMethods>;
+  readonly openNames: (request: HttpRequest, context: RequestContext) => AsyncDisposable & { path: Visit["resolve"] };
+  /** For the actions while access control is off, when the handlers record nothing. */
+  readonly audit?: Audit | undefined;
   readonly sessions: PageSessions;
   readonly isAccessOn: () => boolean;
   readonly clock: Clock;
@@ -98,10 +105,10 @@ export class WebConsole {
   /** Whether the request is for the console. */
   serves({ method, path }: HttpRequest): boolean {
     const name = path.slice(1);
-    if (method === "POST") return ["action", "sign-in", "sign-out"].includes(name);
+    const isForm = ["action", "sign-in", "sign-out"].includes(name);
+    if (method === "POST") return isForm;
     return (
-      (method === "GET" || method === "HEAD") &&
-      (views.has(name) || assets.has(name) || ["action", "costs.csv"].includes(name))
+      (method === "GET" || method === "HEAD") && (isForm || views.has(name) || assets.has(name) || name === "costs.csv")
     );
   }
 
@@ -110,6 +117,8 @@ export class WebConsole {
     const [type = "", text] = assets.get(name) ?? [];
     if (text !== undefined) return response.text(200, text, { "content-type": type, "cache-control": "max-age=86400" });
     const query = request.method === "POST" ? new URLSearchParams(await request.text(formBytesMax)) : request.query;
+    // A browser keeps the address of a refused form.
+    if (name.startsWith("sign-") && request.method !== "POST") return response.empty(303, { location: "./" });
     if (name === "sign-in") return this.#signIn(request, response, query);
     if (name === "sign-out") {
       refuseCrossSiteRequest(request, { hasCredential: true });
@@ -152,7 +161,7 @@ export class WebConsole {
   }
 
   async #visitor(request: HttpRequest, view: string, query: URLSearchParams): Promise<Visitor> {
-    const { handlers: api, sessions, clock, id } = this.#deps;
+    const { handlers: api, openNames, sessions, clock, id } = this.#deps;
     const session = sessions.find(request.headers["cookie"]);
     const context: RequestContext = contextOf(request, session);
     const cluster = await api.clusterStatus({}, context);
@@ -165,7 +174,17 @@ export class WebConsole {
       cluster,
       self: id,
       nowMs: clock.wallMs(),
-      may: (right, path) => !isOn || mayDo(caller, right, path as Path, grants),
+      may: (right, path) =>
+        !isOn ||
+        (path === undefined ? reachOf(caller, right, grants).length > 0 : mayDo(caller, right, path as Path, grants)),
+      resolve: async (...asked) => {
+        await using names = openNames(request, context);
+        return await names.path(...asked);
+      },
+      briefly: async (work) => {
+        using deadline = timeoutSignal(clock, lookupWaitMs, { message: "its store has not answered yet" });
+        return await untilAborted(work, deadline.signal);
+      },
       user: session === undefined ? undefined : caller.name,
       formToken: session?.formToken ?? this.#formToken,
       isAccessOn: isOn,
@@ -181,20 +200,22 @@ export class WebConsole {
         "this form did not come from this console, or it has expired: open the action again",
       );
     }
-    const action = actionOf(visitor);
+    if (!query.has("confirmed")) return response.empty(303, { location: address("action", previewOf(query)) });
     try {
-      const described = await action.describe(visitor);
-      response.empty(303, { location: await described.run(parameter(query, "requestId").slice(0, 64)) });
+      const { run, command } = await confirmedAction(visitor);
+      const result = await attempt(() => run(parameter(query, "requestId").slice(0, 64)));
+      if (!isAccessOn) {
+        const outcome = result instanceof HeadpondError ? result.code : "ok";
+        const what = { action: parameter(query, "name"), target: commandLine(command), outcome } as const;
+        this.#deps.audit?.record({ caller: anonymousCaller.name, from: request.remote, door: "master", ...what });
+      }
+      if (result instanceof HeadpondError) throw result;
+      if (typeof result === "string") response.empty(303, { location: result });
+      else sendPage(response, 200, this.#framed(visitor, result));
     } catch (thrown) {
       const error = toHeadpondError(thrown);
-      const again = new URLSearchParams(
-        [...query].filter(([name]) => !["formToken", "requestId", "ifVersion"].includes(name)),
-      );
-      sendPage(
-        response,
-        errorTable[error.code].httpStatus,
-        this.#framed(visitor, await actionPage({ ...visitor, query: again }, formToken, error)),
-      );
+      const page = await actionPage({ ...visitor, query: new URLSearchParams(previewOf(query)) }, formToken, error);
+      sendPage(response, errorTable[error.code].httpStatus, this.#framed(visitor, page));
     }
   }
 

@@ -10,13 +10,16 @@ import {
   filterForm,
   paged,
   pageRows,
+  prose,
   quiet,
   sentence,
   type Tone,
   table,
+  withCode,
 } from "./components.ts";
 import { type Html, html } from "./html.ts";
-import { matches, optional, type View, type Visit } from "./view.ts";
+import { filterOf } from "./names.ts";
+import { optional, type View, type Visit } from "./view.ts";
 
 const tones: Readonly<Record<ClusterEvent["level"], Tone>> = {
   info: "idle",
@@ -26,10 +29,10 @@ const tones: Readonly<Record<ClusterEvent["level"], Tone>> = {
 };
 
 export const events: View = async (visit) => {
-  const { api, context, query, self, may } = visit;
-  const term = query.get("q") ?? "";
+  const { api, context, self, may } = visit;
+  const { matches } = await filterOf(visit);
   const found = (await api.activity({}, context)).events.filter(({ kind, message, path = "" }) =>
-    matches(term, kind, message, path),
+    matches(kind, message, path),
   );
   const { rows, pager } = paged(visit, found);
   const audit = may("admin", "/") ? await optional(() => api.audit({ limit: pageRows }, context)) : undefined;
@@ -52,7 +55,7 @@ export const events: View = async (visit) => {
               { title: "Outcome", cell: ({ outcome, allowed }) => badge(outcome, allowed ? "idle" : "bad") },
               { title: "When", cell: ({ time }) => ago(visit, Date.parse(time)), isNumber: true },
             ],
-            "No change has been recorded.",
+            "No change has been recorded. Without access control, only the console's actions are.",
           ),
         ),
     ],
@@ -63,7 +66,7 @@ export function eventList(visit: Visit, shown: readonly ClusterEvent[]): Html {
   if (shown.length === 0) return empty("No events.");
   const items = shown.map(
     ({ kind, level, message, path, detail, timeMs }) =>
-      html`<li><div class="row">${badge(kind, tones[level])}<span>${withNames(message, path)} ${detail !== undefined && quiet(sentence(detail))}</span>${quiet(ago(visit, timeMs))}</div></li>`,
+      html`<li><div class="row">${badge(kind, tones[level])}<span>${withCode(withNames(message, path))} ${detail !== undefined && quiet(prose(detail))}</span>${quiet(ago(visit, timeMs))}</div></li>`,
   );
   return html`<ul class="list">${items}</ul>`;
 }

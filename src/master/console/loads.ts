@@ -22,8 +22,8 @@ import {
   filterForm,
   link,
   paged,
+  prose,
   quiet,
-  sentence,
   shortTable,
   sortedTable,
   type Tone,
@@ -32,7 +32,8 @@ import {
   workerLink,
 } from "./components.ts";
 import { type Html, html } from "./html.ts";
-import { matches, type View, type Visit, wholeParameter } from "./view.ts";
+import { filterOf } from "./names.ts";
+import { type View, type Visit, wholeParameter } from "./view.ts";
 import { toneOf, waitCard, waitsOf } from "./waits.ts";
 
 const jobsRead = 500;
@@ -49,17 +50,17 @@ const tones: Readonly<Record<JobState, Tone>> = {
 };
 
 export const loads: View = async (visit) => {
-  const { api, context, query } = visit;
-  const term = query.get("q") ?? "";
+  const { api, context, may } = visit;
+  const { matches } = await filterOf(visit);
   const newest = await api.jobs({ limit: jobsRead }, context);
-  const jobs = newest.jobs.filter(({ path, state }) => matches(term, path, state));
+  const jobs = newest.jobs.filter(({ path, state }) => matches(path, state));
   const waits = await waitsOf(visit, {});
   const { rows, facets } = faceted(visit, "state", jobs, (job) => shownState(job, waits));
   return {
     title: "Loads",
     section: "loads",
     ...(newest.isTruncated === true && { subtitle: `Only the newest ${jobsRead} loads are listed.` }),
-    actions: actionLink("load", {}, "Load a model"),
+    actions: may("load") && actionLink("load", {}, "Load a model"),
     body: card(
       formatCount(rows.length, "load"),
       [facets, sortedTable(visit, "Loads", rows, loadColumns(visit, waits), "No load matches.")],
@@ -97,7 +98,7 @@ export const load: View = async (visit) => {
         ? actionLink("cancel", { id }, "Cancel")
         : state !== "succeeded" && actionLink("retry", { id }, "Retry")),
     body: [
-      waits.length === 0 && job.reason !== undefined && html`<p class="banner">${sentence(job.reason)}</p>`,
+      waits.length === 0 && job.reason !== undefined && html`<p class="banner">${prose(job.reason)}</p>`,
       waitCard(visit, waits),
       tiles(
         ["Ready", `${job.workers.filter(({ ready }) => ready).length} of ${job.workers.length}`, "workers"],
@@ -207,7 +208,7 @@ export function runningLoads({ cluster }: Visit, jobs: readonly JobStatus[], wai
       },
     );
     const left = job.etaSeconds === undefined ? "" : `${duration(job.etaSeconds)} left`;
-    return html`<li><div class="row">${stateOf(job, waits)}<h3>${link("load", { id: job.id }, versionLabel(job.path))}</h3>${quiet(left)}</div><div class="regions">${bars}</div>${job.reason !== undefined && quiet(sentence(job.reason))}</li>`;
+    return html`<li><div class="row">${stateOf(job, waits)}<h3>${link("load", { id: job.id }, versionLabel(job.path))}</h3>${quiet(left)}</div><div class="regions">${bars}</div>${job.reason !== undefined && quiet(prose(job.reason))}</li>`;
   });
   return html`<ul class="list">${items}</ul>`;
 }

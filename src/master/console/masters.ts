@@ -4,7 +4,7 @@ import type { ClusterStatus, MasterStatus } from "../../base/cluster.ts";
 import { describeFeatureLevel } from "../../base/feature-level-status.ts";
 import { checkStates } from "../../base/status/checks.ts";
 import { formatBytes } from "../../base/units.ts";
-import { actionLink, ago, badge, card, facts, quiet, sentence, table, tiles } from "./components.ts";
+import { actionLink, ago, badge, card, facts, prose, quiet, table, tiles } from "./components.ts";
 import { type Content, html } from "./html.ts";
 import { optional, type View } from "./view.ts";
 
@@ -51,7 +51,7 @@ export const masters: View = async (visit) => {
               title: "Role",
               cell: (master) => [
                 roleOf(master),
-                [master.notReady ?? [], master.problems ?? []].flat().map((text) => quiet(` ${sentence(text)}`)),
+                [master.notReady ?? [], master.problems ?? []].flat().map((text) => quiet([" ", prose(text)])),
               ],
             },
             { title: "Address", cell: ({ address }) => html`<code>${address}</code>` },

@@ -1,9 +1,12 @@
-/** The list of models with their state per region, and the page of one model. */
+/** The list of models with their workers, use and protection, and the page of one model. */
 
+import { defined } from "../../base/defined.ts";
 import { formatDollars } from "../../base/egress/price-input.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { type Alias, splitAlias } from "../../base/models/aliases.ts";
+import type { LeaseStatus } from "../../base/models/leases.ts";
 import { modelLabel, versionLabel } from "../../base/models/model-label.ts";
+import { describeProtection, type ModelUse } from "../../base/models/model-status.ts";
 import { versionBefore } from "../../base/models/version-identity.ts";
 import { isWithin, parsePath } from "../../base/path.ts";
 import type { ModelSummary } from "../../base/status/summaries.ts";
@@ -14,21 +17,26 @@ import {
   ago,
   badge,
   bar,
+  type Column,
   card,
+  empty,
   filterForm,
   link,
   modelLink,
   paged,
   quiet,
+  reasonOf,
   shortTable,
   table,
   tiles,
   workerLink,
 } from "./components.ts";
 import { eventList } from "./events.ts";
+import { firstSteps } from "./first-steps.ts";
 import { type Content, type Html, html } from "./html.ts";
 import { loadTable } from "./loads.ts";
-import { optional, parameter, type View, type Visit } from "./view.ts";
+import { filterOf, modelsMatching } from "./names.ts";
+import { attempt, optional, parameter, type View, type Visit } from "./view.ts";
 import { waitCard, waitsOf } from "./waits.ts";
 
 const loadsShownMax = 10;
@@ -36,22 +44,33 @@ const eventsShownMax = 10;
 const leasesShownMax = 50;
 
 export const models: View = async (visit) => {
-  const { api, context, query } = visit;
-  const { paths } = await api.modelPaths({ search: query.get("q") ?? "" }, context);
-  const { rows, pager } = paged(visit, paths);
-  const summaries = await api.modelSummaries({ paths: [...rows] }, context);
+  const worker = visit.query.get("worker")?.trim() || undefined;
+  const workerField = html`<input type="search" name="worker" value="${worker}" aria-label="Cached on worker" placeholder="Cached on worker">`;
   return {
     title: "Models",
     section: "models",
     subtitle: `Cached models come first. Each model shows its cached and its ${shortSeriesMax} newest versions.`,
-    actions: actionLink("load", {}, "Load a model"),
-    body: card(
-      formatCount(paths.length, "model"),
-      [modelTable(summaries.models), pager],
-      filterForm(visit, "Filter by name"),
-    ),
+    actions: visit.may("load") && actionLink("load", {}, "Load a model"),
+    body: await modelList(visit, worker, filterForm(visit, "Filter by name", workerField)),
   };
 };
+
+/** One page of the models that match the filter, or of those that `worker` caches. */
+export async function modelList(visit: Visit, worker: string | undefined, aside: Content): Promise<Content> {
+  const [filter, on] = [await filterOf(visit), defined({ worker })];
+  const paths = await attempt(() => modelsMatching(visit, filter, on));
+  if (paths instanceof HeadpondError) return card("Models", empty(reasonOf(visit, paths)), aside);
+  const { rows, pager } = paged(visit, paths);
+  const summaries = await visit.api.modelSummaries({ paths: [...rows], ...on }, visit.context);
+  const title = `${formatCount(paths.length, "model")}${worker === undefined ? "" : ` on ${worker}`}`;
+  const none =
+    filter.term === "" ? `No model is ${worker === undefined ? "known" : "cached there"}.` : "No model matches.";
+  const name = filter.term.includes("/") ? filter.term : undefined;
+  return [
+    card(title, [paths.length === 0 ? empty(none) : modelTable(visit, summaries.models), pager], aside),
+    paths.length === 0 && worker === undefined && (await firstSteps(visit, "Find a model", name)),
+  ];
+}
 
 export const model: View = async (visit) => {
   const { api, context, query, may } = visit;
@@ -107,47 +126,59 @@ export const model: View = async (visit) => {
           "against direct reads",
         ],
       ),
-      html`<div class="columns">${card("Regions", html`<div class="inset">${regionBars(summary.regions)}</div>`)}${card("Workers that are furthest behind", behindTable(summary))}</div>`,
+      card("Regions", html`<div class="inset">${regionBars(summary.regions)}</div>`),
+      card("Workers, furthest behind first", copyTable(visit, summary)),
       own.length > 0 && card("Aliases", aliasTable(visit, own)),
-      leases !== undefined &&
-        leases.leases.length > 0 &&
-        card(
-          formatCount(leases.leases.length, "lease"),
-          shortTable(
-            leasesShownMax,
-            "Leases",
-            leases.leases,
-            [
-              { title: "Holder", cell: ({ holder }) => holder },
-              { title: "Worker", cell: ({ worker }) => workerLink(worker) },
-              { title: "Kind", cell: ({ kind }) => kind },
-              { title: "Taken", cell: ({ createdMs }) => ago(visit, createdMs), isNumber: true },
-            ],
-            "",
-          ),
-        ),
+      leaseCard(visit, leases?.leases),
       loads.length > 0 && card("Loads", loadTable(visit, loads.slice(0, loadsShownMax), waits)),
       events.length > 0 && card("Latest events", eventList(visit, events.slice(0, eventsShownMax))),
     ],
   };
 };
 
-export function modelTable(summaries: readonly ModelSummary[]): Html {
-  const cached = ({ regions }: ModelSummary): Content => {
+export function modelTable(visit: Visit, summaries: readonly ModelSummary[]): Html {
+  const cached = ({ regions, copies = [] }: ModelSummary): Content => {
     const some = regions.filter(({ ready, arriving, partial }) => ready + arriving + partial > 0);
-    return some.length === 0 ? quiet("Not cached") : regionBars(some);
+    const others = some.reduce((sum, { ready, arriving, partial }) => sum + ready + arriving + partial, -copies.length);
+    const names = copies.map(({ worker }, i) => [i > 0 && ", ", workerLink(worker)]);
+    return some.length === 0
+      ? quiet("Not cached")
+      : [regionBars(some), html`<p>${names}${others > 0 && quiet(` and ${others} more`)}</p>`];
   };
   return table(
     "Models",
     summaries,
     [
       { title: "Model", cell: (summary) => [modelLink(summary.path), " ", labelsOf(summary)] },
+      ...useColumns(visit),
       { title: "Commit", cell: ({ version }) => html`<code>${version.slice(0, 8)}</code>` },
       { title: "Size", cell: ({ bytes }) => formatBytes(bytes), isNumber: true },
-      { title: "Workers by region", cell: cached },
+      { title: "Workers", cell: cached },
     ],
-    "No model matches. Mount a store that has some, or load one from the Hub.",
+    "",
   );
+}
+
+export function leaseCard(visit: Visit, leases: readonly LeaseStatus[] = []): Content {
+  const columns: Column<LeaseStatus>[] = [
+    { title: "Holder", cell: ({ holder }) => holder },
+    visit.view === "worker"
+      ? { title: "Model", cell: ({ path }) => modelLink(path) }
+      : { title: "Worker", cell: ({ worker }) => workerLink(worker) },
+    { title: "Kind", cell: ({ kind }) => kind },
+    { title: "Taken", cell: ({ createdMs }) => ago(visit, createdMs), isNumber: true },
+  ];
+  return (
+    leases.length > 0 &&
+    card(formatCount(leases.length, "lease"), shortTable(leasesShownMax, "Leases", leases, columns, ""))
+  );
+}
+
+function useColumns(visit: Visit): Column<{ readonly use?: ModelUse }>[] {
+  return [
+    { title: "Last use", cell: ({ use }) => (use?.lastUsedMs === undefined ? "-" : ago(visit, use.lastUsedMs)) },
+    { title: "Protection", cell: ({ use = {} }) => describeProtection(use) },
+  ];
 }
 
 function regionBars(regions: ModelSummary["regions"]): Html {
@@ -177,21 +208,19 @@ function labelsOf({ aliases = [], policy }: ModelSummary): Content {
   ];
 }
 
-function behindTable({ behind = [], bytes: total }: ModelSummary): Html {
-  return table(
-    "Workers",
-    behind,
-    [
-      { title: "Worker", cell: ({ worker }) => workerLink(worker) },
-      { title: "State", cell: ({ isArriving }) => (isArriving ? badge("arriving", "busy") : badge("partial", "warn")) },
-      {
-        title: "Cached",
-        cell: ({ bytes, isArriving }) =>
-          bar(total, [[bytes, isArriving ? "busy" : "warn"]], `${formatBytes(bytes)} of ${formatBytes(total)}`),
-      },
-    ],
-    "No worker has an incomplete copy.",
-  );
+function copyTable(visit: Visit, { copies = [], bytes: total }: ModelSummary): Content {
+  const { rows, pager } = paged(visit, copies);
+  const tones = { ready: "good", arriving: "busy", partial: "warn" } as const;
+  const columns: Column<(typeof copies)[number]>[] = [
+    { title: "Worker", cell: ({ worker }) => workerLink(worker) },
+    { title: "State", cell: ({ state }) => badge(state, tones[state]) },
+    ...useColumns(visit),
+    {
+      title: "Cached",
+      cell: ({ bytes, state }) => bar(total, [[bytes, tones[state]]], `${formatBytes(bytes)} of ${formatBytes(total)}`),
+    },
+  ];
+  return [table("Workers", rows, columns, "No worker caches it."), pager];
 }
 
 function aliasTable(visit: Visit, aliases: readonly Alias[]): Html {

@@ -1,5 +1,6 @@
 /** The mounts with the health of their stores, and a browser of the namespace that shows how much of each file is cached. */
 
+import { isHeadpondError } from "../../base/errors.ts";
 import type { FileStatus, MountInfo } from "../../base/file.ts";
 import { baseName, type Path, parentPath, parsePath } from "../../base/path.ts";
 import { type ArchiveStatus, checkArchive } from "../../base/status/archives.ts";
@@ -13,16 +14,18 @@ import {
   badge,
   bar,
   card,
+  empty,
   link,
   paged,
   pageRows,
+  prose,
   quiet,
-  sentence,
+  reasonOf,
   type Tone,
   table,
 } from "./components.ts";
 import { type Content, html } from "./html.ts";
-import { attempt, type View, type Visit } from "./view.ts";
+import { attempt, optional, type View, type Visit } from "./view.ts";
 
 /** More failed requests than this make a store count as failing. */
 const failingShare = 0.05;
@@ -89,7 +92,7 @@ function archivesCard(archives: readonly ArchiveStatus[]): Content {
   const describe = ({ path, archive, error }: ArchiveStatus): Content => [
     link("files", { path }, path),
     html` to ${link("files", { path: archive }, archive)}`,
-    error !== undefined && html`<p class="bad note">${sentence(error.message)}</p>`,
+    error !== undefined && html`<p class="bad note">${prose(error.message)}</p>`,
   ];
   const backlog = ({ bytes, bytesMax }: ArchiveStatus): Content =>
     html`${formatBytes(bytes)}<p class="quiet">of ${formatBytes(bytesMax)}</p>`;
@@ -133,7 +136,7 @@ function describeMount({ path, uri, spot, readOnly, options }: MountInfo, health
   return [
     link("files", { path }, path),
     html` <code>${uri}</code><p class="quiet">${notes.filter(Boolean).join(", ")}</p>`,
-    error !== undefined && html`<p class="bad note">${sentence(`last error: ${error}`)}</p>`,
+    error !== undefined && html`<p class="bad note">${prose(`last error: ${error}`)}</p>`,
   ];
 }
 
@@ -172,8 +175,9 @@ export const files: View = async (visit) => {
   const { query, may } = visit;
   const path = parsePath(query.get("path") ?? "/");
   // Without a leader or its store, the listing that this master last knew is still useful.
-  const fresh = await attempt(() => listPage(visit, path, "linearizable"));
-  const entries = Array.isArray(fresh) ? fresh : await listPage(visit, path, "local");
+  const fresh = await attempt(() => visit.briefly(listPage(visit, path, "linearizable")));
+  const entries = Array.isArray(fresh) ? fresh : ((await optional(() => listPage(visit, path, "local"))) ?? []);
+  if (isHeadpondError(fresh, "not-found", "denied")) throw fresh;
   const rows = entries.slice(0, pageRows);
   const last = entries.length > pageRows ? rows.at(-1) : undefined;
   return {
@@ -182,6 +186,7 @@ export const files: View = async (visit) => {
     subtitle: trail(path),
     actions: may("load", path) && [actionLink("load", { path }, "Load"), actionLink("sync", { path }, "Sync")],
     body: card(Array.isArray(fresh) ? "Contents" : "Contents, as this master last knew them", [
+      !Array.isArray(fresh) && empty([reasonOf(visit, fresh), " ", link("mounts", {}, "Mounts")]),
       table(
         "Contents",
         rows,
@@ -197,7 +202,7 @@ export const files: View = async (visit) => {
           },
           { title: "Modified", cell: ({ modifiedMs }) => modifiedMs > 0 && ago(visit, modifiedMs), isNumber: true },
         ],
-        "This directory is empty.",
+        Array.isArray(fresh) ? "This directory is empty." : "Nothing is known of it yet.",
       ),
       last !== undefined && html`<p class="pager">${link("files", { path, after: baseName(last.path) }, "Next")}</p>`,
     ]),

@@ -14,18 +14,20 @@ import {
   empty,
   link,
   orReason,
+  prose,
   quiet,
-  sentence,
   tiles,
   withCode,
   worstFirst,
 } from "./components.ts";
 import { eventList } from "./events.ts";
+import { firstSteps } from "./first-steps.ts";
 import { address, type Html, html } from "./html.ts";
 import { loadTable, runningLoads } from "./loads.ts";
 import { modelTable } from "./models.ts";
+import { filterOf, modelsMatching } from "./names.ts";
 import { pendingTable } from "./pods.ts";
-import { attempt, matches, optional, type View, type Visit } from "./view.ts";
+import { attempt, optional, type View, type Visit } from "./view.ts";
 import { toneOf, waitCard, waitsOf } from "./waits.ts";
 import { workerTable } from "./workers.ts";
 
@@ -93,6 +95,7 @@ export const overview: View = async (visit) => {
     section: "",
     body: [
       verdict(problems, waits, "jobs" in jobs ? running.length : undefined),
+      known.length === 0 && sum(({ files }) => files) === 0 && (await firstSteps(visit, "Nothing is cached yet")),
       tiles(
         [
           link("workers", {}, "Workers"),
@@ -134,18 +137,19 @@ ${card("Latest events", eventList(visit, activity.events.slice(0, eventsShownMax
 };
 
 export const search: View = async (visit) => {
-  const { api, context, cluster, query } = visit;
-  const term = query.get("q")?.trim() ?? "";
+  const { api, context, cluster } = visit;
+  const filter = await filterOf(visit);
+  const { term, matches } = filter;
   const page = { title: term === "" ? "Search" : `Search: ${term}` };
   if (term === "")
     return { ...page, body: empty("Type a pod, a model, a worker, an address, a label or the number of a load.") };
-  const { paths } = await api.modelPaths({ search: term }, context);
+  const paths = await modelsMatching(visit, filter);
   const { models } = await api.modelSummaries({ paths: paths.slice(0, resultsShownMax) }, context);
   const workers = cluster.workers.filter(({ id, place, data, labels = {} }) =>
-    matches(term, id, place, data, ...Object.values(labels)),
+    matches(id, place, data, ...Object.values(labels)),
   );
   const jobs = ((await optional(() => api.jobs({ limit: jobsRead }, context)))?.jobs ?? []).filter(
-    ({ id, path }) => String(id) === term.replace(/^(load|job|#)\s*/i, "") || matches(term, path),
+    ({ id, path }) => String(id) === term.replace(/^(load|job|#)\s*/i, "") || matches(path),
   );
   const more = (view: string, count: number) => count > resultsShownMax && link(view, { q: term }, `All ${count}`);
   const [worker] = workers;
@@ -156,18 +160,18 @@ export const search: View = async (visit) => {
       : waitsOf(visit, paths.length === 1 ? { path: paths[0] as string } : {}).then((all) =>
           all.filter(
             ({ kind, path, job }) =>
-              kind === "cluster" || matches(term, path) || paths.includes(path) || jobs.some(({ id }) => id === job),
+              kind === "cluster" || matches(path) || paths.includes(path) || jobs.some(({ id }) => id === job),
           ),
         ),
   ]);
   const waits = [...new Map(asked.flat().map((wait) => [wait.message, wait])).values()];
   const reported = (await optional(() => api.kubernetesStatus({}, context)))?.pods ?? [];
-  const pods = reported.filter(({ pod, node, model }) => matches(term, pod, node, model));
+  const pods = reported.filter(({ pod, node, model }) => matches(pod, node, model));
   const found = [
     waitCard(visit, waits),
     pods.length > 0 &&
       card("Waiting pods", pendingTable(visit, pods.slice(0, resultsShownMax)), more("pods", pods.length)),
-    models.length > 0 && card("Models", modelTable(models), more("models", paths.length)),
+    models.length > 0 && card("Models", modelTable(visit, models), more("models", paths.length)),
     workers.length > 0 &&
       card("Workers", workerTable(workers.slice(0, resultsShownMax)), more("workers", workers.length)),
     jobs.length > 0 &&
@@ -196,7 +200,7 @@ function problemList(visit: Visit, problems: readonly Finding[]): Html {
     .slice(0, problemsShownMax)
     .map(
       ({ code = "", check, state, message, remedy, sinceMs, worker }) =>
-        html`<li data-code="${code}"><div class="row">${state === "problem" ? badge("Problem", "bad") : badge("Warning", "warn")}<span>${sentence(`${check}: ${message}`)} ${remedy !== undefined && quiet(withCode(remedy))} <a href="${worker === undefined ? address(detailViews[code] ?? "masters") : address("worker", { id: worker })}">Details</a></span>${sinceMs !== undefined && quiet(ago(visit, sinceMs))}</div></li>`,
+        html`<li data-code="${code}"><div class="row">${state === "problem" ? badge("Problem", "bad") : badge("Warning", "warn")}<span>${prose(`${check}: ${message}`)} ${remedy !== undefined && quiet(withCode(remedy))} <a href="${worker === undefined ? address(detailViews[code] ?? "masters") : address("worker", { id: worker })}">Details</a></span>${sinceMs !== undefined && quiet(ago(visit, sinceMs))}</div></li>`,
     );
   const left = problems.length - items.length;
   return html`<ul class="list">${items}${left > 0 && html`<li>${quiet(`${left} more; headpond doctor lists them all.`)}</li>`}</ul>`;

@@ -25,21 +25,22 @@ import {
   withCode,
 } from "./components.ts";
 import { type Content, html } from "./html.ts";
-import { matches, type View, type Visit } from "./view.ts";
+import { filterOf } from "./names.ts";
+import { type View, type Visit } from "./view.ts";
 
 const pendingShownMax = 100;
 
 export const pods: View = async (visit) => {
-  const { api, context, query } = visit;
-  const term = query.get("q") ?? "";
+  const { api, context } = visit;
+  const { term, matches } = await filterOf(visit);
   const [status, { leases }, { samples }] = await Promise.all([
     api.kubernetesStatus({}, context),
     api.leases({}, context),
     api.activity({}, context),
   ]);
-  const pending = status.pods.filter(({ pod, node, model }) => matches(term, pod, node, model));
+  const pending = status.pods.filter(({ pod, node, model }) => matches(pod, node, model));
   const volumes = leases.filter(
-    ({ holder, worker, path }) => holder.startsWith(podHolderPrefix) && matches(term, holder, worker, path),
+    ({ holder, worker, path }) => holder.startsWith(podHolderPrefix) && matches(holder, worker, path),
   );
   const { rows, pager } = paged(visit, volumes);
   const columns = [

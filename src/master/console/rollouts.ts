@@ -1,6 +1,6 @@
 /** The rollouts view: for each name of a model, what every site serves and loads. */
 
-import { type ModelVersion, splitAlias } from "../../base/models/aliases.ts";
+import { type ModelVersion, mainName, splitAlias } from "../../base/models/aliases.ts";
 import { modelLabel } from "../../base/models/model-label.ts";
 import {
   describeAbort,
@@ -31,7 +31,8 @@ import {
   worstFirst,
 } from "./components.ts";
 import { type Content, html } from "./html.ts";
-import { matches, type View, type Visit } from "./view.ts";
+import { filterOf } from "./names.ts";
+import { type View, type Visit } from "./view.ts";
 
 const tones: Readonly<Record<RolloutStatus["state"] | RolloutRow["state"], Tone>> = {
   complete: "good",
@@ -50,16 +51,29 @@ const tones: Readonly<Record<RolloutStatus["state"] | RolloutRow["state"], Tone>
 };
 
 export const rollouts: View = async (visit) => {
-  const term = visit.query.get("q") ?? "";
+  const { term, matches } = await filterOf(visit);
   const rank = ({ state }: RolloutStatus): number => worstFirst.indexOf(tones[state]);
-  const found = (await visit.api.rollouts({}, visit.context)).rollouts
-    .filter(({ path, state }) => matches(term, path, state))
+  const all = (await visit.api.rollouts({}, visit.context)).rollouts;
+  const aliased = new Set(
+    all.map(({ path }) => splitAlias(path)).flatMap(({ series, name }) => (name === mainName ? [] : series)),
+  );
+  // Beside an alias, a `main` that nothing follows is only the latest upload. Its rollback would not move the alias.
+  const isIdleMain = ({ path, state, rows }: RolloutStatus): boolean =>
+    !term.endsWith(mainName) &&
+    path.endsWith(`@${mainName}`) &&
+    aliased.has(splitAlias(path).series) &&
+    state === "complete" &&
+    rows.every(({ workloads = [], outdated }) => workloads.length + outdated.length === 0);
+  const found = all
+    .filter((rollout) => !isIdleMain(rollout) && matches(rollout.path, rollout.state))
     .sort((a, b) => rank(a) - rank(b));
   const { rows, pager } = paged(visit, found);
   const open = found.filter(({ state }) => state !== "complete").length;
   const summary =
     found.length === 0
-      ? "No alias or policy has a rollout."
+      ? term === ""
+        ? "No alias or policy has a rollout."
+        : "No name matches."
       : `${open} of them ${open === 1 ? "is" : "are"} not complete.`;
   return {
     title: "Rollouts",
@@ -84,7 +98,7 @@ function summaryOf(rollout: RolloutStatus): Content {
     aborted && describeAbort(path, aborted),
     cause === "damaged" ? undefined : describeOverwrite(rollout),
   ].filter((text) => text !== undefined);
-  return sentences.length > 0 && html`<p>${withCode(sentences.map(sentence).join(" "))}</p>`;
+  return sentences.length > 0 && html`<p class="inset">${withCode(sentences.map(sentence).join(" "))}</p>`;
 }
 
 function timeText(timeMs: number): string {
@@ -97,8 +111,7 @@ function controls(visit: Visit, rollout: RolloutStatus): Content {
   if (!visit.may("admin", splitAlias(path).series)) return status;
   const action = (name: string, text: string, guards = {}): Content =>
     actionLink(name, { alias: path, ...guards }, text, `${text} ${path}`);
-  return [
-    status,
+  const buttons = [
     state === "awaiting-promotion" && action("promote", "Promote", { version: next?.commit, wave: String(wave) }),
     pausedBy !== undefined || state === "restored"
       ? action("resume", "Resume")
@@ -110,6 +123,7 @@ function controls(visit: Visit, rollout: RolloutStatus): Content {
       !isSameVersion(previous, serving, splitAlias(path).series) &&
       action("rollback", "Roll back"),
   ];
+  return html`<div class="actions">${status}${buttons}</div>`;
 }
 
 function rowTable({ path, rows }: RolloutStatus): Content {

@@ -5,6 +5,7 @@
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { defined } from "../../base/defined.ts";
+import { hostOf } from "../../base/status/node-names.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import { parseAuthorization } from "../../io/http/shown-tokens.ts";
@@ -62,6 +63,8 @@ export function randomId(): string {
 /** A token in the request takes precedence over a browser session. */
 export function contextOf(request: HttpRequest, session?: PageSession): RequestContext {
   const { own: token = session?.token, hub: hubToken = "" } = parseAuthorization(request.headers);
+  // Without access control, the history of an alias has this name.
+  const name = `an HTTP client at ${hostOf(request.remote)}`;
   return {
     get signal() {
       return session === undefined ? request.signal : AbortSignal.any([request.signal, session.ended]);
@@ -69,7 +72,7 @@ export function contextOf(request: HttpRequest, session?: PageSession): RequestC
     deadlineMs: Number.POSITIVE_INFINITY,
     remainingMs: () => Number.POSITIVE_INFINITY,
     remote: request.remote,
-    peer: { software: "http", role: "client", name: request.remote, hubToken, ...defined({ token }) },
+    peer: { software: "http", role: "client", name, hubToken, ...defined({ token }) },
     certificate: request.certificate,
     outsider: request.outsider,
   };

@@ -5,17 +5,18 @@ import { checkSiteReports, describeSilence, type SiteView } from "../../base/sta
 import { formatBytes, formatCount, formatDuration } from "../../base/units.ts";
 import { badge, card, filterForm, modelLink, paged, table } from "./components.ts";
 import type { Content } from "./html.ts";
-import { matches, type View } from "./view.ts";
+import { filterOf } from "./names.ts";
+import { type View } from "./view.ts";
 
 const siteTones = { current: "good", behind: "busy", unknown: "busy", silent: "bad" } as const;
 const versionTones = { ready: "good", loading: "busy", blocked: "bad" } as const;
 
 export const sites: View = async (visit) => {
   const reports = await visit.api.siteReports({ path: "/" }, visit.context);
-  const term = visit.query.get("q") ?? "";
+  const { matches } = await filterOf(visit);
   const versions = reports.sites
     .flatMap((site) => site.versions.map((version) => ({ site, ...version })))
-    .filter(({ site, path }) => matches(term, site.name, path))
+    .filter(({ site, path }) => matches(site.name, path))
     .sort((a, b) => Number(a.state === "ready") - Number(b.state === "ready"));
   const { rows, pager } = paged(visit, versions);
   const findings = checkSiteReports(reports).filter(({ state, code }) => state !== "ok" || code === "home");

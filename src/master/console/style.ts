@@ -15,9 +15,11 @@ export const style = `
 .bad { --tone: light-dark(#ac2119, #ff958c); --fill: light-dark(#dc4238, #e5574d); }
 .idle { --tone: var(--quiet); --fill: light-dark(#a3b1be, #5b6b7b); }
 * { box-sizing: border-box; }
-body { margin: 0; color: var(--text); background: var(--page); }
+body { margin: 0; color: var(--text); background: var(--page); overflow-wrap: break-word; }
 body:has(nav) { display: grid; grid-template: auto 1fr / 13.5rem minmax(0, 1fr); min-height: 100vh; }
 a { color: var(--accent); text-underline-offset: .2em; }
+.heading p, .banner, .padded, .empty, .list, h2 { overflow-wrap: anywhere; }
+td > a:not(.button) { display: inline-block; width: max-content; max-width: min(18rem, 55vw); } td { max-width: 30rem; }
 td > a, h3 a, header > a { text-decoration: none; font-weight: 500; } td > a:hover, h3 a:hover, header > a:hover { text-decoration: underline; }
 :focus-visible { outline: 2px solid var(--accent); outline-offset: 2px; } main:focus-visible { outline: 0; }
 h1, h2, h3, p, dl, dd, ul, figure, pre { margin: 0; }
@@ -77,7 +79,7 @@ th[aria-sort=ascending] a::after { content: "↑" / ""; } th[aria-sort=descendin
 .badge { display: inline-block; padding: .05rem .55rem; border-radius: 1rem; font-size: .85rem; font-weight: 550; white-space: nowrap; color: var(--tone); background: color-mix(in srgb, var(--fill) 14%, var(--card)); }
 .bar { display: grid; grid-template-columns: minmax(5rem, 1fr) minmax(11rem, auto); align-items: center; gap: .7rem; font-variant-numeric: tabular-nums; }
 .bar svg { width: 100%; height: .55rem; border-radius: .3rem; background: var(--track); } .bar rect { fill: var(--fill); } .bar .arriving { fill: var(--peers); opacity: .4; } .bar > span { color: var(--quiet); white-space: nowrap; }
-td:has(> .bar) { width: 24rem; } td .regions { grid-template-columns: minmax(10rem, auto) minmax(5rem, 1fr) minmax(11rem, auto); } td:has(.regions) { width: 48%; }
+td:has(> .bar) { width: 24rem; } td .regions { grid-template-columns: minmax(10rem, auto) minmax(5rem, 1fr) minmax(11rem, auto); } td:has(.regions) { width: 40%; max-width: none; }
 .regions { display: grid; grid-template-columns: auto minmax(5rem, 1fr) auto; align-items: center; gap: .3rem .8rem; white-space: nowrap; } .regions .bar { display: contents; }
 
 .chart { display: grid; grid-template-columns: auto minmax(0, 1fr); gap: .6rem; padding: 1.3rem 1.1rem .9rem; font-size: .85rem; color: var(--quiet); }
@@ -92,13 +94,13 @@ figcaption { grid-column: 2; display: flex; justify-content: space-between; gap:
 button, .button, input, select { font: inherit; color: var(--text); background: var(--card); border: 1px solid light-dark(#c5ced7, #3d4c5a); border-radius: .45rem; padding: .38rem .8rem; }
 button, .button, td > .button { font-weight: 500; cursor: pointer; text-decoration: none; white-space: nowrap; } .button { display: inline-block; } td .button, li .button { padding: .15rem .65rem; }
 button:hover, .button:hover { border-color: var(--accent); } .primary { color: var(--on-accent); background: var(--accent); border-color: var(--accent); }
-label { display: grid; gap: .3rem; font-weight: 500; } label input { min-width: min(22rem, 100%); font-weight: 400; }
+label { display: grid; gap: .3rem; width: 100%; font-weight: 500; } label input { width: 100%; font-weight: 400; }
 pre { width: 100%; padding: .75rem 1rem; border-radius: .45rem; background: #0f1c26; color: #dbe6ee; white-space: pre-wrap; overflow-wrap: anywhere; }
 .sign-in { max-width: 27rem; margin: 14vh auto 0; } .sign-in form { display: grid; gap: 1rem; padding: 1.6rem; } .sign-in .brand { padding: 0; font-size: 1.3rem; }
 
 @media (max-width: 50rem) {
   body:has(nav) { display: block; } nav { position: static; height: auto; flex-flow: row wrap; } .brand { width: 100%; padding-bottom: .5rem; } .foot { display: none; }
-  nav a { gap: .4rem; padding: .45rem .55rem; } nav a svg { display: none; } td > a { white-space: nowrap; }
+  nav a { gap: .4rem; padding: .45rem .55rem; } nav a svg { display: none; }
   main, .top { padding-inline: .9rem; } .facts > div { grid-template-columns: 1fr; gap: 0; } .row { flex-wrap: wrap; } .list .wait { grid-template-columns: 1fr; gap: .3rem; } .when { text-align: left; }
 }
 `;

@@ -4,14 +4,15 @@ import { everyTeam, type QuotaStatus } from "../../base/auth/quotas.ts";
 import { formatBytes } from "../../base/units.ts";
 import { badge, card, filterForm, modelLink, paged, quiet, table, withCode, workerLink } from "./components.ts";
 import { type Content, html } from "./html.ts";
-import { matches, type View } from "./view.ts";
+import { filterOf } from "./names.ts";
+import { type View } from "./view.ts";
 
 export const teams: View = async (visit) => {
   const { quotas } = await visit.api.quotas({}, visit.context);
-  const term = visit.query.get("q") ?? "";
+  const { matches } = await filterOf(visit);
   const { rows, pager } = paged(
     visit,
-    quotas.filter(({ team }) => team !== everyTeam && matches(term, team)),
+    quotas.filter(({ team }) => team !== everyTeam && matches(team)),
   );
   const standard = quotas.find(({ team }) => team === everyTeam)?.limit;
   const columns = [

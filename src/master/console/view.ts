@@ -6,7 +6,8 @@
 import type { Right } from "../../base/auth/access.ts";
 import type { ClusterStatus } from "../../base/cluster.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
-import { versionLabel } from "../../base/models/model-label.ts";
+import type { NameUse } from "../../base/models/name.ts";
+import type { FileSelection } from "../../base/models/selection-schema.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { Handlers, RequestContext } from "../../rpc/server.ts";
 import type { Content } from "./html.ts";
@@ -21,8 +22,16 @@ export type Visit = {
   /** The id of the master that serves the page. */
   readonly self: string;
   readonly nowMs: number;
-  /** Decides which actions to offer. The handlers decide whether they run. */
-  readonly may: (right: Right, path: string) => boolean;
+  /** Decides which actions to offer. The handlers decide whether they run. Without a path: anywhere. */
+  readonly may: (right: Right, path?: string) => boolean;
+  /** The SDK's resolver. Only the use `load` can change anything, by mounting the Hub, and not in a preview. */
+  readonly resolve: (
+    name: string,
+    use: NameUse,
+    how?: { readonly isPreview: boolean },
+  ) => Promise<{ readonly path: string; readonly selection?: FileSelection | undefined }>;
+  /** Throws `timeout` after a few seconds, so that a silent store holds up no page. The work continues. */
+  readonly briefly: <T>(work: Promise<T>) => Promise<T>;
 };
 
 export type Page = {
@@ -55,10 +64,10 @@ export async function optional<T>(ask: () => T | Promise<T>): Promise<T | undefi
   return result instanceof HeadpondError ? undefined : result;
 }
 
-/** Throws `invalid` if the parameter is missing. */
+/** Throws `invalid` if the parameter is missing. It is not trimmed, because a name may end with a space. */
 export function parameter(query: URLSearchParams, name: string): string {
-  const value = query.get(name)?.trim() ?? "";
-  if (value === "") throw new HeadpondError("invalid", `the parameter ${name} is missing`);
+  const value = query.get(name) ?? "";
+  if (value.trim() === "") throw new HeadpondError("invalid", `the parameter ${name} is missing`);
   return value;
 }
 
@@ -66,12 +75,4 @@ export function wholeParameter(query: URLSearchParams, name: string): number {
   const value = parameter(query, name);
   if (/^\d{1,15}$/.test(value)) return Number(value);
   throw new HeadpondError("invalid", `${name} is ${JSON.stringify(value.slice(0, 32))}, not a whole number`);
-}
-
-/** Whether any of the texts contains the search term, ignoring case. A model's path also matches by its name. */
-export function matches(term: string, ...texts: readonly (string | undefined)[]): boolean {
-  const wanted = term.trim().toLowerCase();
-  return texts.some(
-    (text) => text !== undefined && [text, versionLabel(text)].some((each) => each.toLowerCase().includes(wanted)),
-  );
 }

@@ -16,12 +16,14 @@ import {
   filterForm,
   link,
   paged,
+  prose,
   sentence,
   type Tone,
   withCode,
 } from "./components.ts";
 import { type Content, type Html, html } from "./html.ts";
-import { matches, optional, type View, type Visit } from "./view.ts";
+import { filterOf } from "./names.ts";
+import { optional, type View, type Visit } from "./view.ts";
 
 const waitsShownMax = 10;
 const waitsReadMax = 1000;
@@ -50,10 +52,10 @@ export async function waitsOf({ api, context }: Visit, request: RequestOf<Master
 }
 
 export const waiting: View = async (visit) => {
-  const { api, context, query } = visit;
-  const term = query.get("q") ?? "";
-  const found = (await api.why({ limit: waitsReadMax }, context)).waits.filter(({ cause, message, readers = [] }) =>
-    matches(term, cause, message, ...readers.map(describeReader)),
+  const { api, context } = visit;
+  const { matches } = await filterOf(visit);
+  const found = (await api.why({ limit: waitsReadMax }, context)).waits.filter(
+    ({ cause, path, message, readers = [] }) => matches(cause, path, message, ...readers.map(describeReader)),
   );
   const { rows: chosen, facets } = faceted(visit, "cause", found, (wait) => [wait.cause, toneOf(wait)]);
   const { rows, pager } = paged(visit, chosen);
@@ -82,7 +84,7 @@ function item(visit: Visit, wait: Wait): Html {
   const { cause, message, detail, remedy, sinceMs, etaSeconds, readers = [], readerCount = 0 } = wait;
   const others = readerCount > readers.length && ` and ${readerCount - readers.length} more`;
   const lines = [
-    detail !== undefined && withCode(sentence(detail)),
+    detail !== undefined && prose(detail),
     readers.length > 0 && ["Waiting: ", readers.map(describeReader).join(", "), others, "."],
     remedy !== undefined && withCode(remedy),
   ];
@@ -92,7 +94,7 @@ function item(visit: Visit, wait: Wait): Html {
       (cause === "budget" ? `resets in ${duration(etaSeconds)}` : `${duration(etaSeconds)} left`),
   ];
   const actions = [...actionsOf(visit, wait), ...linksOf(visit, wait)].filter(Boolean);
-  return html`<li class="wait" data-cause="${cause}"><div>${badge(cause, toneOf(wait))}</div><div><p class="message">${withModelNames(sentence(message))}</p>${lines.map((line) => line && html`<p class="quiet">${line}</p>`)}${actions.length > 0 && html`<p class="actions">${actions}</p>`}</div><div class="quiet when">${times.map((time) => time && html`<p>${time}</p>`)}</div></li>`;
+  return html`<li class="wait" data-cause="${cause}"><div>${badge(cause, toneOf(wait))}</div><div><p class="message">${withCode(withModelNames(sentence(message)))}</p>${lines.map((line) => line && html`<p class="quiet">${line}</p>`)}${actions.length > 0 && html`<p class="actions">${actions}</p>`}</div><div class="quiet when">${times.map((time) => time && html`<p>${time}</p>`)}</div></li>`;
 }
 
 function actionsOf({ may }: Visit, { kind, cause, path, job, budget, remedy }: Wait): Content[] {

@@ -23,10 +23,7 @@ import {
   facts,
   filterForm,
   link,
-  modelLink,
-  orReason,
-  paged,
-  sentence,
+  prose,
   sortedTable,
   type Tone,
   table,
@@ -35,7 +32,9 @@ import {
 } from "./components.ts";
 import { eventList } from "./events.ts";
 import { type Content, type Html, html } from "./html.ts";
-import { attempt, matches, optional, parameter, type View } from "./view.ts";
+import { leaseCard, modelList } from "./models.ts";
+import { filterOf } from "./names.ts";
+import { optional, parameter, type View } from "./view.ts";
 import { waitCard, waitsOf } from "./waits.ts";
 
 const evictionsShownMax = 10;
@@ -48,12 +47,12 @@ const limitNames: Readonly<Record<WorkerLimit, string>> = {
 const tones: Readonly<Record<WorkerState, Tone>> = { live: "good", registering: "busy", draining: "warn", lost: "bad" };
 
 export const workers: View = async (visit) => {
-  const { cluster, query } = visit;
-  const term = query.get("q") ?? "";
+  const { cluster } = visit;
+  const { matches } = await filterOf(visit);
   const isTroubled = ({ state, problems }: WorkerStatus): number => Number(state !== "live" || problems.length > 0);
   const found = cluster.workers
     .filter(({ id, place, data, state, labels = {} }) =>
-      matches(term, id, place, data, state, ...Object.entries(labels).map((pair) => pair.join("="))),
+      matches(id, place, data, state, ...Object.entries(labels).map((pair) => pair.join("="))),
     )
     .sort((a, b) => isTroubled(b) - isTroubled(a) || compareText(a.place, b.place));
   const { rows, facets } = faceted(visit, "state", found, ({ state, problems }) =>
@@ -100,8 +99,8 @@ export const worker: View = async (visit) => {
   const status = cluster.workers.find(({ id }) => id === wanted);
   if (status === undefined) throw new HeadpondError("not-found", `there is no worker ${wanted}`);
   const { id, state, usedBytes, capacityBytes, keptBytes = 0, labels = {} } = status;
-  const [ready, drains, waits, { events }] = await Promise.all([
-    attempt(() => api.models({ readyOn: id }, context)),
+  const [leases, drains, waits, { events }] = await Promise.all([
+    optional(() => api.leases({ worker: id }, context)),
     optional(() => api.drains({}, context)),
     waitsOf(visit, { worker: id }),
     api.activity({}, context),
@@ -121,7 +120,7 @@ export const worker: View = async (visit) => {
         : actionLink("drain", { worker: id }, "Drain")),
     body: [
       [...status.problems, ...(drain?.problems ?? []), ...(warning === undefined ? [] : [warning])].map(
-        (problem) => html`<p class="banner">${sentence(problem)}</p>`,
+        (problem) => html`<p class="banner">${prose(problem)}</p>`,
       ),
       (drain === undefined ? [] : uncopiedVersions(drain)).map(({ title, names }) =>
         card(title, html`<ul>${names.map((name) => html`<li>${name}</li>`)}</ul>`),
@@ -133,27 +132,9 @@ export const worker: View = async (visit) => {
         ["Free", formatBytes(Math.max(0, capacityBytes - usedBytes)), `of ${formatBytes(capacityBytes)}`],
         ["Arriving", arriving([status]), status.limit && `limited by ${limitNames[status.limit]}`],
       ),
-      html`<div class="columns">${card(
-        "Ready models",
-        orReason(visit, ready, ({ models }) => {
-          const { rows, pager } = paged(visit, models);
-          const useOf = ({ places: [here] }: (typeof models)[number]): Content =>
-            here?.leases?.map(({ holder }) => holder).join(", ") ?? here?.inUse;
-          return [
-            table(
-              "Ready models",
-              rows,
-              [
-                { title: "Model", cell: ({ path }) => modelLink(path) },
-                { title: "In use by", cell: useOf },
-                { title: "Size", cell: ({ bytes }) => formatBytes(bytes), isNumber: true },
-              ],
-              "No model is complete on this worker.",
-            ),
-            pager,
-          ];
-        }),
-      )}${card(
+      await modelList(visit, id, false),
+      leaseCard(visit, leases?.leases),
+      card(
         "Details",
         facts(
           ["Release", status.version],
@@ -169,7 +150,7 @@ export const worker: View = async (visit) => {
               Object.entries(labels).map((pair) => html`<code>${pair.join("=")}</code><br>`),
           ],
         ),
-      )}</div>`,
+      ),
       evictions.length > 0 && card("Latest evictions", eventList(visit, evictions)),
     ],
   };

@@ -28,7 +28,7 @@ import { type ConsoleDependencies, WebConsole } from "../console/console.ts";
 import { contextOf, PageSessions } from "../console/sessions.ts";
 import { hooksPath, type IncomingHooks } from "../hooks/incoming.ts";
 import { getRoutes } from "./get-routes.ts";
-import { type ModelCaller, noModelLayer, type OpenModelLayer, withModelNames } from "./model-layer.ts";
+import { type ModelLayer, noModelLayer, type OpenModelLayer, withModelNames } from "./model-layer.ts";
 import { modelRoutes } from "./model-routes.ts";
 import { openApiDocument } from "./openapi.ts";
 import type { Route, RouteDescription } from "./route.ts";
@@ -61,6 +61,7 @@ export type AdminDependencies = TunnelDependencies & {
   /** The reason why this master cannot serve, if any. */
   readonly notReady: () => string | undefined;
   readonly stateAgeMs: ConsoleDependencies["stateAgeMs"];
+  readonly audit?: ConsoleDependencies["audit"];
 };
 
 export class Admin {
@@ -82,7 +83,8 @@ export class Admin {
     this.#routes = new Map(routes.map((route) => [route.path, route]));
     this.#sessions = new PageSessions({ clock: dependencies.clock, master: dependencies.id });
     const { consoleHandlers: handlers = dependencies.handlers } = dependencies;
-    this.#pages = new WebConsole({ ...dependencies, handlers, sessions: this.#sessions });
+    const openNames = this.#openModelLayer.bind(this);
+    this.#pages = new WebConsole({ ...dependencies, handlers, openNames, sessions: this.#sessions });
   }
 
   /** The handler of an `HttpServer`. */
@@ -111,8 +113,7 @@ export class Admin {
       throw new HeadpondError("not-found", `nothing is at ${request.path}: see /api/v1/openapi.json`);
     const body = route.method === "POST" ? await this.#bodyOf(request, route) : undefined;
     const context = contextOf(request, isRead ? this.#sessions.find(request.headers["cookie"]) : undefined);
-    const { openModelLayer = noModelLayer } = this.#deps;
-    await using models = openModelLayer(this.#callerOf(request, context));
+    await using models = this.#openModelLayer(request, context);
     const handlers = withModelNames(this.#deps.handlers, models);
     const reply = await route.serve({ request, response, body, context, handlers, models });
     if (route.contentType === undefined) response.json(200, reply);
@@ -176,9 +177,10 @@ export class Admin {
     return body;
   }
 
-  #callerOf(request: HttpRequest, context: RequestContext): ModelCaller {
+  #openModelLayer(request: HttpRequest, context: RequestContext): ModelLayer {
+    const { openModelLayer = noModelLayer } = this.#deps;
     const handlers = this.#deps.handlers as unknown as Record<string, (m: unknown, c: RequestContext) => unknown>;
-    return {
+    return openModelLayer({
       invoke: ({ name, request: schema }, message, signal) => {
         this.#check(name, schema, message);
         return handlers[name]?.(message, signal === undefined ? context : { ...context, signal });
@@ -187,7 +189,7 @@ export class Admin {
       get signal() {
         return context.signal;
       },
-    };
+    });
   }
 
   #check(name: string, schema: TSchema, message: unknown): void {

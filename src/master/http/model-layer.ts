@@ -1,6 +1,6 @@
 /**
- * Lets the JSON API take model names. The SDK's model layer decides what they mean. The master does not import the
- * SDK, so the server supplies a client whose calls go to this master's handlers, with the HTTP caller's permissions.
+ * Lets the JSON API and the console take model names. The SDK's model layer decides what they mean. The master does not
+ * import the SDK, so the server supplies a client that calls this master's handlers, with the HTTP caller's permissions.
  */
 
 import type { TObject, TSchema } from "typebox";
@@ -13,6 +13,7 @@ import { PathText } from "../../rpc/master/fields.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { AnyMethod } from "../../rpc/method.ts";
 import type { Handlers, RequestContext } from "../../rpc/server.ts";
+import type { Visit } from "../console/view.ts";
 
 export type LeaseRequest = {
   readonly holder: string;
@@ -30,7 +31,7 @@ type Selected = { readonly selection?: FileSelection | undefined };
 export type ModelLayer = AsyncDisposable & {
   /** Throws `not-found` for an unknown revision. */
   resolve(name: string): Promise<object>;
-  path(name: string, use: NameUse): Promise<Selected & { readonly path: string }>;
+  readonly path: Visit["resolve"];
   /** The patterns of a policy, and its selection with the names' quantization. */
   patterns(
     names: readonly string[],

@@ -38,7 +38,7 @@ const unescaped = (text = ""): string =>
 /** The command that an action's page shows, and the fields of its confirmation form. */
 async function described(query: Record<string, string>, cookie = admin) {
   const page = await get(address("action", query), cookie);
-  const form = /<form class="padded" method="post".*/s.exec(page)?.[0] ?? assert.fail(page);
+  const form = /<form class="columns" method="post".*/s.exec(page)?.[0] ?? assert.fail(page);
   const fields = [...form.matchAll(/name="([^"]*)" value="([^"]*)"/g)].map(([, name, value]) => [
     name,
     unescaped(value),
@@ -52,7 +52,7 @@ async function described(query: Record<string, string>, cookie = admin) {
 async function confirm(query: Record<string, string>): Promise<string> {
   const { command, form } = await described(query);
   const response = await post("action", form, { cookie: admin });
-  assert.equal(response.status, 303, await response.text());
+  assert.equal(response.status, query["name"] === "free" ? 200 : 303, await response.text());
   return command;
 }
 
@@ -90,7 +90,7 @@ test("a caller with a narrow grant sees only its own models, and is offered no c
   ]) {
     const page = await get(view, ann);
     assert.doesNotMatch(page, /secret|cold|onerror/, view);
-    assert.doesNotMatch(page, /name=(drain|free|pin|rollback|budget|sync)/, view);
+    assert.doesNotMatch(page, /name=(load|drain|free|pin|rollback|budget|sync)/, view);
   }
   assert.match(await get("models", ann), /2 models.*chat\/v1/s);
 });
