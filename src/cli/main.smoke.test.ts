@@ -83,7 +83,7 @@ test("the command line does the main job, end to end, on a cluster of processes"
       const ask = (...words: readonly string[]) => runCli([...words, "--clusters", "clusters.yml"], cluster.directory);
       const models = await ask("models");
       assert.equal(models.code, 5, models.stderr);
-      assert.match(models.stdout, /^here +acme\/tiny .* local\/local +READY +3 of 3 .* none$/m);
+      assert.match(models.stdout, /^here +acme\/tiny .* local\/local +READY +3 of 3\b/m);
       assert.match(models.stdout, /^silent +- .*\(timeout|unavailable\)$/m);
       const [here, other] = JSON.parse((await ask("cluster", "status", "--json")).stdout);
       assert.equal(here.answer.workers.length, 3);

@@ -140,7 +140,7 @@ function useColumns<Row>(useOf: (row: Row) => ModelUse, nowMs: number): Column<R
   };
   return [
     { title: "LAST USE", dropOrder: 4, value: (row) => since(useOf(row)), align: "right" },
-    { title: "PROTECTION", dropOrder: 6, value: (row) => describeProtection(useOf(row)) },
+    { title: "PROTECTION", dropOrder: 4, value: (row) => describeProtection(useOf(row)) },
   ];
 }
 

@@ -153,7 +153,7 @@ describe("a new user with a phone, on a cluster without access control", {
   before(async () => {
     fleet = await FollowingFleet.start([{ name: "eu", paths: ["/models/waves" as Path] }]);
     cluster = fleet.home;
-    await cluster.addWorker();
+    await cluster.addWorker({ place: "test/other/zone/host2" });
     client = connect({ masters: cluster.masters });
     page = await browser.newPage({ viewport });
     page.setDefaultTimeout(120_000);

@@ -1,13 +1,13 @@
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
-import type { WorkerId } from "../../base/ids.ts";
-import { describeProtection, type ModelStatus } from "../../base/models/model-status.ts";
-import { connect } from "../../client/connect.ts";
-import { modelCatalogue } from "../../client/models/catalogue.ts";
-import { startShowcase, tokens } from "../../testing/console/showcase.ts";
-import { MemoryCluster, type MemoryWorkerOptions } from "../../testing/memory/cluster.ts";
-import { MemoryLinks } from "../../testing/memory/memory-links.ts";
-import { WorkerStatus } from "../../worker/status.ts";
+import type { WorkerId } from "../base/ids.ts";
+import { describeProtection, type ModelStatus } from "../base/models/model-status.ts";
+import { connect } from "../client/connect.ts";
+import { modelCatalogue } from "../client/models/catalogue.ts";
+import { WorkerStatus } from "../worker/status.ts";
+import { startShowcase, tokens } from "./console/showcase.ts";
+import { MemoryCluster, type MemoryWorkerOptions } from "./memory/cluster.ts";
+import { MemoryLinks } from "./memory/memory-links.ts";
 
 async function start(context: TestContext, workers: readonly MemoryWorkerOptions[]) {
   const cluster = await MemoryCluster.start({ workers });
@@ -34,7 +34,10 @@ async function start(context: TestContext, workers: readonly MemoryWorkerOptions
 test("a worker's models are listed with what protects each, also if it reports no uses, like one of 0.13.0", async (context) => {
   context.mock.method(WorkerStatus.prototype, "lastUses", () => new Map());
   const links = new MemoryLinks();
-  const { cluster, client, load, places } = await start(context, [{ disk: links, links, showsModels: true }, {}]);
+  const { cluster, client, load, places } = await start(context, [
+    { disk: links, links, showsModels: true },
+    { place: "test/other/zone/host2" },
+  ]);
   cluster.workers[0]?.worker.showModels(modelCatalogue(client, "w1" as WorkerId));
   await load("elsewhere", "w2");
   await load("idle");
