@@ -24,7 +24,7 @@ describe("every cause in the console", { skip: whyNoBrowser, timeout: 900_000 },
 
   const isOnPage = async ({ cause, message }: Wait): Promise<boolean> => {
     const texts = await page.locator(`[data-cause="${cause}"] .message`).allInnerTexts();
-    return texts.map(steady).includes(steady(withModelNames(sentence(message))));
+    return texts.map(steady).includes(steady(withModelNames(sentence(message)).replaceAll("`", "")));
   };
   /** Waits until the live page has the sentence that `why` gives for the cause. */
   const read = async (url: string, cause: Wait["cause"], why: () => Promise<Wait | undefined>): Promise<void> => {
