@@ -102,11 +102,6 @@ export class WriteSource {
     this.sizeBytes = body instanceof Uint8Array ? body.length : sizeBytes;
   }
 
-  /** How many uploads have started to read the body. */
-  get readCount(): number {
-    return this.#readCount;
-  }
-
   get isRepeatable(): boolean {
     return this.#readCount === 0 || this.#body instanceof Uint8Array || typeof this.#body === "function";
   }

@@ -59,7 +59,6 @@ import type { UpgradeService } from "./services/upgrade.ts";
 import type { Waits } from "./services/waits.ts";
 import type { WorkerService } from "./services/workers.ts";
 import type { ClusterScopes } from "./sharing/cluster-scopes.ts";
-import type { Separator } from "./sharing/separator.ts";
 import type { Sites } from "./sites/make-sites.ts";
 import type { EventLog } from "./state/events.ts";
 import type { ReadLeases } from "./state/read-leases.ts";
@@ -84,7 +83,6 @@ export type Services = {
   readonly frees: FreeService;
   readonly mounts: MountService;
   readonly hubGuard: Pick<HubGuard, "isListed">;
-  readonly separator: Separator;
   readonly scopes: ClusterScopes;
   readonly sessions: SessionService;
   readonly hooks: HookService;

@@ -20,11 +20,6 @@ export class Documents {
     this.#rows = rows;
   }
 
-  job(jobId: JobId): JobRow | undefined {
-    const document = this.#rows.get(rowKey(jobPrefix, jobId));
-    return document === undefined ? undefined : this.#jobRow(jobId, document);
-  }
-
   /** In the order of their ids. */
   jobs(limit: number, from = 0 as JobId): JobRow[] {
     return this.#rows

@@ -62,18 +62,12 @@ export class StoreRefresh {
   /** Refreshes of each path in the current second. */
   readonly #recent = new Map<string, number>();
   #secondMs = 0;
-  #count = 0;
   readonly #state: () => TermState;
 
   constructor(dependencies: StoreRefreshDependencies) {
     this.#state = dependencies.terms.local(() => new TermState());
     this.#deps = dependencies;
     this.#limits = { ...defaultLimits, ...dependencies.limits };
-  }
-
-  /** Total lookups and listings started. */
-  get count(): number {
-    return this.#count;
   }
 
   /** Cluster time of the webhook's last event under this leader. */
@@ -177,7 +171,6 @@ export class StoreRefresh {
     const { leadership } = this.#deps;
     const mount = leadership.mountOf(path);
     if (mount === undefined) return;
-    this.#count++;
     await leadership.sync.refreshPath(path, mount);
     if (leadership.namespace.find(path) === undefined) await this.#refreshParents(path);
   }
@@ -186,7 +179,6 @@ export class StoreRefresh {
     const { leadership } = this.#deps;
     const mount = leadership.mountOf(at);
     if (mount === undefined) return;
-    this.#count++;
     try {
       for await (const _ of leadership.sync.sync(at, mount, isTree, signal, { isWanted: belongsToModel }));
     } catch (error) {

@@ -6,7 +6,6 @@
 
 import { ignoring } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
-import type { Logger } from "../../io/logger.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { Intents } from "../leader/intents.ts";
 import type { Pauses } from "../leader/pauses.ts";
@@ -46,7 +45,6 @@ export type HousekeepingDependencies = {
   readonly writes: Pick<StagedWriteService, "sweep">;
   readonly frees: Pick<FreeService, "freePath">;
   readonly clock: Clock;
-  readonly logger: Logger;
   readonly limits?: Partial<HousekeepingLimits>;
 };
 

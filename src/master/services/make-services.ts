@@ -234,7 +234,6 @@ export function makeServices(context: MasterContext, parts: Components) {
     intents,
     frees,
     clock,
-    logger,
     limits: limits.housekeeping,
   });
   const members = new MemberService({
@@ -545,7 +544,6 @@ export function makeServices(context: MasterContext, parts: Components) {
     }),
     storeLinks: parts.state.storeLinks,
     linkReview: parts.linkReview,
-    separator: parts.models.separator,
     scopes: parts.models.scopes,
     follow: parts.follow.service,
     sites: parts.sites,

@@ -25,10 +25,6 @@ export class PushQueue<T> implements AsyncIterable<T> {
     return this.#items.length - this.#at;
   }
 
-  get ended(): boolean {
-    return this.#end !== undefined;
-  }
-
   /** Returns false, and drops the item, if the queue has ended or just overflowed. */
   push(item: T): boolean {
     if (this.#end !== undefined) return false;

@@ -201,7 +201,7 @@ export class BlockMap {
   forEachHolder(inodeId: InodeId, contentVersion: number, visit: (id: WorkerId, coverage: Coverage) => void): void {
     const version = this.#find(inodeId, contentVersion);
     if (version === undefined) return;
-    const all = fullCoverage(version.blockCount, true);
+    const all = fullCoverage(version.blockCount);
     version.complete.forEach((slot) => visit(present(this.#bySlot[slot], "a holder is a worker").id, all));
     for (const [slot, bitmap] of version.partial) {
       if (bitmap.count > 0) visit(present(this.#bySlot[slot], "a holder is a worker").id, bitmapCoverage(bitmap));
@@ -230,7 +230,7 @@ export class BlockMap {
     const version = this.#find(inodeId, contentVersion);
     if (version === undefined) return nothing;
     if (among !== undefined) return this.#unionAmong(version, among);
-    if (version.complete.count > 0) return fullCoverage(version.blockCount, true);
+    if (version.complete.count > 0) return fullCoverage(version.blockCount);
     version.union ??= unionOf(version.blockCount, version.partial.values());
     return version.union;
   }
@@ -402,7 +402,7 @@ export class BlockMap {
   }
 
   #coverage(version: Version, worker: Worker): Coverage {
-    if (version.complete.has(worker.slot)) return fullCoverage(version.blockCount, true);
+    if (version.complete.has(worker.slot)) return fullCoverage(version.blockCount);
     const bitmap = version.partial.get(worker.slot);
     return bitmap === undefined ? nothing : bitmapCoverage(bitmap);
   }
@@ -412,7 +412,7 @@ export class BlockMap {
     for (const id of among) {
       const slot = this.#workers.get(id)?.slot;
       if (slot === undefined) continue;
-      if (version.complete.has(slot)) return fullCoverage(version.blockCount, true);
+      if (version.complete.has(slot)) return fullCoverage(version.blockCount);
       const bitmap = version.partial.get(slot);
       if (bitmap !== undefined) bitmaps.push(bitmap);
     }
@@ -446,8 +446,8 @@ export function coverageBytes(coverage: Coverage, sizeBytes: number, blockSizeBy
   return Math.min(bytes, sizeBytes);
 }
 
-function fullCoverage(blockCount: number, complete: boolean): Coverage {
-  return { blocks: blockCount, last: blockCount > 0, complete };
+function fullCoverage(blockCount: number): Coverage {
+  return { blocks: blockCount, last: blockCount > 0, complete: true };
 }
 
 function bitmapCoverage(bitmap: BlockBitmap): Coverage {

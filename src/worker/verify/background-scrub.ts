@@ -42,7 +42,6 @@ export type BackgroundScrubDependencies = {
   readonly clock: Clock;
   readonly logger: Logger;
   readonly limits: ScrubLimits;
-  readonly onBytes?: (bytes: number) => void;
 };
 
 export class BackgroundScrub {
@@ -121,7 +120,7 @@ export class BackgroundScrub {
   }
 
   async #scrub(file: CachedFile, signal: AbortSignal): Promise<void> {
-    const { buffers, clock, fetcher, limits, logger, onBytes } = this.#deps;
+    const { buffers, clock, fetcher, limits, logger } = this.#deps;
     for (let block = 0 as BlockIndex; block < file.blockCount; block++) {
       if (!file.has(block)) continue;
       while (fetcher.activeFills > 0) await clock.sleep(limits.checkMs, signal);
@@ -130,7 +129,6 @@ export class BackgroundScrub {
       if (!file.has(block)) continue;
       await isRight(file, block, buffers, signal);
       this.#bytes += length;
-      onBytes?.(length);
       if (file.isGone) return;
       if (file.has(block)) continue;
       // If this fails, the next reader tries again. The damage is reported either way.
