@@ -100,6 +100,11 @@ export function isWithin(path: string, ancestor: string): boolean {
   return ancestor === "/" || path === ancestor || path.startsWith(`${ancestor}/`);
 }
 
+/** Whether one of the paths is the other or lies below it. */
+export function pathsOverlap(one: string, other: string): boolean {
+  return isWithin(one, other) || isWithin(other, one);
+}
+
 /** `path` below `ancestor`, without a leading slash; `""` when they are equal. */
 export function relativePath(path: Path, ancestor: Path): string {
   return ancestor === "/" ? path.slice(1) : path.slice(ancestor.length + 1);

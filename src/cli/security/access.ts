@@ -5,7 +5,7 @@ import { existsSync } from "node:fs";
 import type { Command } from "commander";
 import { granteesOf, type Right, recoveryPrefix, rights } from "../../base/auth/access.ts";
 import { HeadpondError } from "../../base/errors.ts";
-import { isWithin, parsePath } from "../../base/path.ts";
+import { parsePath, pathsOverlap } from "../../base/path.ts";
 import { journalDirectory } from "../../server/master-directory.ts";
 import { recoveryMs, removeRecovery, writeRecovery } from "../../server/recovery.ts";
 import { type Commands, leaf } from "../core/command.ts";
@@ -58,7 +58,7 @@ export function addAccess({ program, signal }: Commands): void {
       const groups = credentials.flatMap((each) => (each.name === who ? each.groups : []));
       const grantees = granteesOf({ name: who, groups });
       for (const { to, right, path } of grants) {
-        const isNear = isWithin(path, revoked.path) || isWithin(revoked.path, path);
+        const isNear = pathsOverlap(path, revoked.path);
         if (isNear && grantees.includes(to) && (to !== who || path !== revoked.path))
           context.output.note(`warning: ${who} may still ${right} ${path}, by the grant to ${to}`);
       }

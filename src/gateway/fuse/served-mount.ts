@@ -3,7 +3,7 @@
 import { defined } from "../../base/defined.ts";
 import { toHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
-import { isWithin, type Path } from "../../base/path.ts";
+import { isWithin, type Path, pathsOverlap } from "../../base/path.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { LinuxFuseDevice } from "../../io/fuse/device.ts";
@@ -285,7 +285,7 @@ export class ServedMount {
       }
       return new FixedCommitTree({ key: view.path, commits: commits.rows, ids, access, holds: this.#holds });
     }
-    const hasModels = isWithin(view.path, view.hubRoot) || isWithin(view.hubRoot, view.path);
+    const hasModels = pathsOverlap(view.path, view.hubRoot);
     if (options.live || !hasModels) return new NamespaceTree(view.path, access);
     const exported = async ({ path, commit }: Commit): Promise<string | undefined> => {
       if (options.ready === undefined || record.kernel.passthrough) return undefined;

@@ -5,7 +5,7 @@
 
 import { reachOf } from "../../base/auth/access.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
-import { isWithin, type Path } from "../../base/path.ts";
+import { type Path, pathsOverlap } from "../../base/path.ts";
 import type { AccessState, HeadpondClient } from "../../client/connect.ts";
 import { followedPath } from "../../client/models/name-paths.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -114,7 +114,7 @@ export class Resolutions {
     for (const name of names) {
       const { path, repository = path } = await client.resolveModel(name, { offline: true, signal });
       const directory = repository.replace(/@[^/]*$/, "") as Path;
-      if (reach.some((granted) => isWithin(directory, granted) || isWithin(granted, directory))) return;
+      if (reach.some((granted) => pathsOverlap(directory, granted))) return;
       place = name === model ? directory : `${place} or ${directory}`;
     }
     throw refusal(resource, "load", place);

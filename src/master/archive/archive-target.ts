@@ -1,7 +1,7 @@
 /** Validates the options `archive` and `archiveBacklog` of a `workers://` mount, and finds the mount that they lead to. */
 
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
-import { isWithin, joinPath, type Path, parentPath, parsePath } from "../../base/path.ts";
+import { joinPath, type Path, parentPath, parsePath, pathsOverlap } from "../../base/path.ts";
 import { GiB, parseSizeBytes } from "../../base/units.ts";
 import { archiveOf, isWorkerStorage, workersUri } from "../../base/worker-storage.ts";
 import { keyOf, type MountRow } from "../../namespace/registry.ts";
@@ -81,7 +81,7 @@ async function checkTarget(
   archive: Path,
   signal: AbortSignal,
 ): Promise<void> {
-  const overlaps = (other: Path): boolean => isWithin(archive, other) || isWithin(other, archive);
+  const overlaps = (other: Path): boolean => pathsOverlap(archive, other);
   if (overlaps(path)) throw new HeadpondError("invalid", "one contains the other: choose another directory");
   const mount = targetMountOf(leadership, archive);
   for (const other of leadership.mounts()) {

@@ -6,7 +6,7 @@
 
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { MountId } from "../../base/ids.ts";
-import { isWithin, joinPath, type Path } from "../../base/path.ts";
+import { isWithin, joinPath, type Path, pathsOverlap } from "../../base/path.ts";
 import { backticked } from "../../base/shell.ts";
 import { type ArchiveStatus, checkArchive } from "../../base/status/archives.ts";
 import { archiveOf, isWorkerStorage } from "../../base/worker-storage.ts";
@@ -119,7 +119,7 @@ export class Archiver {
         `the files of ${bare.path} are only on workers, because it has no archive: ${remedy}`,
       );
     }
-    const mounts = this.#archivedMounts().filter((mount) => isWithin(path, mount.path) || isWithin(mount.path, path));
+    const mounts = this.#archivedMounts().filter((mount) => pathsOverlap(path, mount.path));
     const version = asOf ?? Math.max(0, ...mounts.map((mount) => this.#lastChange(mount, path)));
     for (const { id } of asOf === undefined && version > 0 ? mounts : []) {
       this.#runOf(id).schedule.expedite(version);

@@ -23,7 +23,7 @@ import type { Visibility } from "../../base/auth/redaction.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { orUndefined } from "../../base/lenient.ts";
-import { isWithin, parsePath, rootPath } from "../../base/path.ts";
+import { isWithin, parsePath, pathsOverlap, rootPath } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { SecretKeys } from "../../io/crypto/seal.ts";
 import { digestHex, equalSecrets } from "../../io/hash/hash.ts";
@@ -111,7 +111,7 @@ export class Requester {
 
 /** A grant outside a token's scope gives it nothing, and would only reveal a path. */
 function isInScope({ path }: Grant, { within }: Caller): boolean {
-  return within?.some((limit) => isWithin(path, limit.path) || isWithin(limit.path, path)) ?? true;
+  return within?.some((limit) => pathsOverlap(path, limit.path)) ?? true;
 }
 
 /**

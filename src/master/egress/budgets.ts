@@ -21,7 +21,7 @@ import {
   nearPart,
 } from "../../base/egress/budget.ts";
 import type { EgressCount } from "../../base/egress/egress.ts";
-import { isWithin, type Path } from "../../base/path.ts";
+import { type Path, pathsOverlap } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import { type BudgetReservation, egressReservationsMax } from "../../namespace/command.ts";
@@ -121,7 +121,7 @@ export class EgressBudgets {
     for (const [name, atMs] of this.#state().refusedMs) if (atMs < sinceMs) this.#state().refusedMs.delete(name);
     if (this.#state().refusedMs.size === 0) return undefined;
     const covers = ({ name, path: own }: BudgetStatus): boolean =>
-      this.#state().refusedMs.has(name) && (isWithin(path, own) || isWithin(own, path));
+      this.#state().refusedMs.has(name) && pathsOverlap(path, own);
     return this.checkAndNotify().find((status) => status.reason !== undefined && covers(status));
   }
 

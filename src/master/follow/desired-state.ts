@@ -6,7 +6,7 @@
 import { defined } from "../../base/defined.ts";
 import { type HomeEntry, homeStateLimits } from "../../base/models/home-state.ts";
 import { drivesSite, type StoredPolicy, teamOfPolicy } from "../../base/models/policies.ts";
-import { isWithin, type Path } from "../../base/path.ts";
+import { isWithin, type Path, pathsOverlap } from "../../base/path.ts";
 import { PathMap } from "../../base/path-index.ts";
 import { randomId } from "../../io/crypto/random-secret.ts";
 import { entryKeys } from "../policies/home-mirror.ts";
@@ -98,7 +98,7 @@ export class DesiredState implements SiteOffers {
   async prepare(directory: Path, decisions: readonly Decision[], signal: AbortSignal): Promise<PreparedOffers> {
     const [state, paths] = [this.#state(), this.paths()];
     const { epoch } = this.#deps.rollouts.restore;
-    const isShared = paths.some((root) => isWithin(directory, root) || isWithin(root, directory));
+    const isShared = paths.some((root) => pathsOverlap(directory, root));
     const models = isShared ? await this.#models.within(directory, decisions, signal) : new Map<Path, ModelAtHome>();
     const commit = (isAfterEvent: boolean): void => {
       for (const path of new Set([...state.offers.paths.within(directory), ...models.keys()])) {
@@ -175,7 +175,7 @@ export class DesiredState implements SiteOffers {
     const rule = this.#deps.rollouts.policies.rules.get(name);
     if (rule === undefined || !drivesSite(rule.policy, site.name)) return [];
     return rule.patterns
-      .filter(({ base }) => site.paths.some((root) => isWithin(base, root) || isWithin(root, base)))
+      .filter(({ base }) => site.paths.some((root) => pathsOverlap(base, root)))
       .map(({ text }) => text);
   }
 

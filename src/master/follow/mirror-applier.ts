@@ -12,7 +12,7 @@ import { isHubRefusal } from "../../base/models/hub-errors.ts";
 import { directoryOfRepository, refPath, repositoryOfDirectory, snapshotOf } from "../../base/models/hub-layout.ts";
 import { homeOwner } from "../../base/models/policies.ts";
 import { mainAttribute } from "../../base/models/version-names.ts";
-import { baseName, isWithin, joinPath, type Path, parsePath, relativePath, rootPath } from "../../base/path.ts";
+import { baseName, joinPath, type Path, parsePath, pathsOverlap, relativePath, rootPath } from "../../base/path.ts";
 import { PathPattern } from "../../base/path-pattern.ts";
 import { backticked } from "../../base/shell.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -76,7 +76,7 @@ export class MirrorApplier {
     const served = mirror.paths.filter((path) => mirror.covers(path));
     const isServed = (pattern: string): boolean => {
       const { base } = PathPattern.parse(pattern, rootPath);
-      return served.some((root) => isWithin(base, root) || isWithin(root, base));
+      return served.some((root) => pathsOverlap(base, root));
     };
     const local = mirroredName(name);
     const present = rollouts.policies.get(local);

@@ -11,7 +11,7 @@ import { drivesSite, type SiteRollout, type StoredPolicy, waitForSitesMsDefault 
 import { type RolloutRow, rolloutLimits } from "../../base/models/rollouts.ts";
 import { hasSameContents, isSameVersion } from "../../base/models/version-identity.ts";
 import { isVersionName } from "../../base/models/version-names.ts";
-import { baseName, isWithin, type Path, parentPath, rootPath } from "../../base/path.ts";
+import { baseName, isWithin, type Path, parentPath, pathsOverlap, rootPath } from "../../base/path.ts";
 import { PathMap } from "../../base/path-index.ts";
 import {
   describeSilence,
@@ -273,7 +273,7 @@ export class SiteTracker {
 
   /** The sites' waits that concern a path, for `why`. A silent site is a wait itself, and its old ones are left out. */
   waits(path: Path): Wait[] {
-    const concerns = (other: Path): boolean => isWithin(other, path) || isWithin(path, other);
+    const concerns = (other: Path): boolean => pathsOverlap(other, path);
     return this.views().flatMap(({ name: site, paths, health, ...view }): Wait[] => {
       const root = paths.find(concerns);
       const silence = describeSilence(view);

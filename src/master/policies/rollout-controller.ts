@@ -6,7 +6,7 @@
 
 import type { JobStatus } from "../../base/jobs.ts";
 import { manifestName } from "../../base/models/model-files.ts";
-import { isWithin, type Path, rootPath } from "../../base/path.ts";
+import { isWithin, type Path, pathsOverlap, rootPath } from "../../base/path.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { WorkerOrders } from "../leader/worker-orders.ts";
 import type { CopyTask, DemandList, PolicyDemands } from "../replication/demand.ts";
@@ -190,7 +190,7 @@ export class RolloutController implements PolicyDemands {
 
   #noteOutdating(path: Path): void {
     const { running } = this.#state();
-    if (running !== undefined && overlap(running.directory, path)) running.isOutdated = true;
+    if (running !== undefined && pathsOverlap(running.directory, path)) running.isOutdated = true;
     this.wake(path);
   }
 
@@ -251,7 +251,7 @@ export class RolloutController implements PolicyDemands {
       bases.touches(path) ||
       names.touches(path) ||
       reports.models.touches(path) ||
-      shared.some((each) => overlap(each, path));
+      shared.some((each) => pathsOverlap(each, path));
     const changes = matters(rootPath) ? events.changes.since(state.seenIndex) : [];
     state.seenIndex = index;
     if (changes === undefined) state.isAllDue = true;
@@ -386,7 +386,7 @@ export class RolloutController implements PolicyDemands {
     const all = await lines.partsOf(directory, isWide);
     if (all === undefined) return undefined;
     const mayHaveModels = (path: Path): boolean =>
-      bases.touches(path) || names.touches(path) || shared.some((each) => overlap(each, path));
+      bases.touches(path) || names.touches(path) || shared.some((each) => pathsOverlap(each, path));
     return [
       ...new Set([
         ...names.childrenOf(directory),
@@ -404,15 +404,11 @@ export class RolloutController implements PolicyDemands {
     const isPending =
       state.isAllDue ||
       this.#queue().hasEventNear(version) ||
-      (state.running && overlap(state.running.directory, version));
+      (state.running && pathsOverlap(state.running.directory, version));
     if (isPending === true && policies.rules.governing(version) !== undefined) return undefined;
     const decisions = reports.models.above(version).flatMap((series) => reports.of(series)?.decisions ?? []);
     return decisions.flatMap(rollingOut).some(({ path }) => path === version);
   }
-}
-
-function overlap(one: Path, other: Path): boolean {
-  return isWithin(one, other) || isWithin(other, one);
 }
 
 /** Owners' loads are announced like any. */

@@ -4,7 +4,7 @@ import { ignoring } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { leavingLabel } from "../../base/labels.ts";
 import { leaseDurationMaxMs } from "../../base/models/leases.ts";
-import { isWithin, type Path, parentPath } from "../../base/path.ts";
+import { type Path, parentPath, pathsOverlap } from "../../base/path.ts";
 import { documentBytesMax } from "../../namespace/apply/documents.ts";
 import type { DeletedCopies } from "../pins/deleted-copies.ts";
 import { StoredDocuments, type StoredDocumentsParts } from "../policies/stored-documents.ts";
@@ -64,7 +64,7 @@ export class AbsentWorkers {
   near(path: Path): Pick<AbsentWorker, "worker" | "directories">[] {
     return this.#all().flatMap(({ worker, directories }) => {
       if (isServing(this.#deps.registry.get(worker)?.state)) return [];
-      const near = directories?.filter((each) => isWithin(each, path) || isWithin(path, each));
+      const near = directories?.filter((each) => pathsOverlap(each, path));
       return near?.length === 0 ? [] : { worker, ...(near && { directories: near }) };
     });
   }

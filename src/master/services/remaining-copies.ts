@@ -2,7 +2,7 @@
 
 import { parseFileVersionId, type WorkerId } from "../../base/ids.ts";
 import { protectsFiles } from "../../base/models/leases.ts";
-import { isWithin, type Path, parentPath } from "../../base/path.ts";
+import { isWithin, type Path, parentPath, pathsOverlap } from "../../base/path.ts";
 import type { RemainingCopy, RemainingReason } from "../../base/status/remaining-copies.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { SiteTracker } from "../follow/site-tracker.ts";
@@ -70,7 +70,7 @@ function onLostWorkers({ absent, namespace }: Dependencies, asked: Path): Copy[]
 
 function atSites({ sites, namespace }: Dependencies, asked: Path): RemainingCopy[] {
   return sites.views(asked).flatMap(({ name: site, paths, state, health, versions }) => {
-    if (!paths.some((path) => isWithin(path, asked) || isWithin(asked, path))) return [];
+    if (!paths.some((path) => pathsOverlap(path, asked))) return [];
     const isAway = state === "silent" || state === "unknown";
     const reported = (health?.deleted ?? []).filter(({ path }) => isWithin(path, asked));
     // The site has not learned of these deletions yet.

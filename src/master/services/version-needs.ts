@@ -4,7 +4,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import { splitAlias } from "../../base/models/aliases.ts";
 import type { VersionNeed } from "../../base/models/pruning.ts";
 import { versionBefore } from "../../base/models/version-identity.ts";
-import { isWithin, type Path, rootPath } from "../../base/path.ts";
+import { isWithin, type Path, pathsOverlap, rootPath } from "../../base/path.ts";
 import { backticked } from "../../base/shell.ts";
 import { formatDuration } from "../../base/units.ts";
 import type { SiteTracker } from "../follow/site-tracker.ts";
@@ -146,7 +146,7 @@ export class VersionNeeds {
       const message = `worker ${worker} has not reported to this leader, so it may lease any version of ${series}: try again when it is back`;
       throw new HeadpondError("unavailable", message, { retryable: false });
     }
-    const isShared = (root: Path): boolean => isWithin(series, root) || isWithin(root, series);
+    const isShared = (root: Path): boolean => pathsOverlap(series, root);
     const site = this.#deps.sites
       .views()
       .find(

@@ -8,7 +8,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { JobId, WorkerId } from "../../base/ids.ts";
 import type { JobStatus } from "../../base/jobs.ts";
 import type { ModelStatus } from "../../base/models/model-status.ts";
-import { isWithin, type Path, parsePath, rootPath } from "../../base/path.ts";
+import { isWithin, type Path, parsePath, pathsOverlap, rootPath } from "../../base/path.ts";
 import { matchesPlace, parsePlaceSelector } from "../../base/place.ts";
 import { isWorkerNamed } from "../../base/status/node-names.ts";
 import { wrongInStore } from "../../base/status/problem-codes.ts";
@@ -145,13 +145,13 @@ export class Waits {
     );
     const podsOf = Map.groupBy(pods, ({ job }) => job);
     const waits: Wait[] = (request.job === undefined ? [...active, ...failed] : [jobs.status(request.job)])
-      .filter((job) => path === undefined || overlaps(job.path, path))
+      .filter((job) => path === undefined || pathsOverlap(job.path, path))
       .flatMap((job) => (workers === undefined ? job : narrowed(job, workers)))
       .flatMap((job) => (client === undefined ? job : onWorkersOf(job, podsOf.get(job.id) ?? [])))
       .flatMap((job) => this.#waitsOf(job, podsOf.get(job.id)).map((wait) => this.#dated("load", wait)));
     if (request.job === undefined && workers === undefined && client === undefined) {
       for (const { wait, series } of this.#sampleRollouts(failed)) {
-        if (path === undefined || overlaps(series, path)) waits.push(wait);
+        if (path === undefined || pathsOverlap(series, path)) waits.push(wait);
       }
       const unpolled = this.#deps.unpolled(path ?? rootPath);
       waits.push(...unpolled.slice(0, waitLimits.unlistedMax).map(unlistedWait));
@@ -159,7 +159,7 @@ export class Waits {
     }
     if (request.job === undefined && client === undefined) {
       const serving = [...(workers ?? this.#deps.registry.all())].filter(({ state }) => isServing(state));
-      waits.push(...verificationWaits(serving).filter((wait) => overlaps(wait.path, path ?? rootPath)));
+      waits.push(...verificationWaits(serving).filter((wait) => pathsOverlap(wait.path, path ?? rootPath)));
     }
     if (path !== undefined && request.job === undefined && client === undefined) {
       waits.push(...(await this.#idleModels(path, waits, request.limit ?? waitLimits.listedDefault, workers)));
@@ -192,7 +192,7 @@ export class Waits {
       const model = await models.holding(path);
       if (model !== undefined) known.set(path, models.statusOf(model));
     }
-    const isLoading = (model: Path): boolean => this.#state().loads.some(({ path }) => overlaps(path, model));
+    const isLoading = (model: Path): boolean => this.#state().loads.some(({ path }) => pathsOverlap(path, model));
     return readerWaits(readers, (path) => known.get(path), isLoading);
   }
 
@@ -255,7 +255,7 @@ export class Waits {
     const { jobs, registry, budgets, originLimits, clock } = this.#deps;
     const nowMs = clock.monotonicMs();
     const isRunning = job.state === "running";
-    const origins = isRunning ? originLimits.states().filter(({ mount }) => overlaps(mount, job.path)) : [];
+    const origins = isRunning ? originLimits.states().filter(({ mount }) => pathsOverlap(mount, job.path)) : [];
     const home = this.#deps.home();
     const failedReads = isRunning ? job.workers.flatMap(({ worker }) => registry.get(worker)?.failedReads ?? []) : [];
     const waits = loadWaits({
@@ -326,7 +326,7 @@ export class Waits {
     do {
       const page = await models.list(root, { limit, isRecent: true, ...(after && { after }) });
       for (const model of page.models) {
-        if (waits.some((wait) => wait.site === undefined && overlaps(wait.path, model.path))) continue;
+        if (waits.some((wait) => wait.site === undefined && pathsOverlap(wait.path, model.path))) continue;
         idle.push(idleModel({ ...model, places: model.places.filter(({ worker }) => isAsked(worker)) }));
       }
       after = page.next;
@@ -374,10 +374,6 @@ function onWorkersOf(job: JobStatus, pods: readonly WaitingPod[]): JobStatus[] {
 
 function hasFailed({ state }: JobStatus): boolean {
   return state === "failed" || state === "partial";
-}
-
-function overlaps(a: Path, b: Path): boolean {
-  return isWithin(a, b) || isWithin(b, a);
 }
 
 function keyOf({ kind, job, path, cause }: Wait): string {

@@ -15,7 +15,7 @@ import { BoundedMap } from "../../base/bounded-map.ts";
 import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { MountId } from "../../base/ids.ts";
 import { isInProgress } from "../../base/in-progress.ts";
-import { isWithin, type Path } from "../../base/path.ts";
+import { isWithin, type Path, pathsOverlap } from "../../base/path.ts";
 import { waitLimits } from "../../base/status/waits.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -126,7 +126,7 @@ export class SilentStores {
   isOutdated(id: MountId, path: Path): boolean {
     const sinceMs = this.#nowMs - silenceLimits.outdatedMs;
     for (const [other, failedMs] of this.#stores.get(id)?.outdated ?? [])
-      if (failedMs > sinceMs && overlap(other, path)) return true;
+      if (failedMs > sinceMs && pathsOverlap(other, path)) return true;
     return this.isSilent(id, path);
   }
 
@@ -138,7 +138,7 @@ export class SilentStores {
   noteRefreshed(id: MountId, path: Path, beganMs: number): void {
     const { outdated } = this.#storeOf(id);
     for (const [other, failedMs] of [...outdated])
-      if (failedMs < beganMs && overlap(other, path)) outdated.delete(other);
+      if (failedMs < beganMs && pathsOverlap(other, path)) outdated.delete(other);
   }
 
   pause(id: MountId, kind: RequestKind): void {
@@ -226,7 +226,7 @@ export class SilentStores {
     const isHanging = this.#oldestAgeMs(id) >= Math.max(overdueMsMin, slowMs, 0.9 * waitedMs);
     if (!isHanging && store.silence === undefined) return;
     for (const waiter of store.waiters) {
-      if (!overlap(waiter.path, path)) continue;
+      if (!pathsOverlap(waiter.path, path)) continue;
       waiter.isOverdue = true;
       waiter.giveUp();
     }
@@ -347,10 +347,6 @@ export class SilentStores {
   get #nowMs(): number {
     return this.#deps.clock.monotonicMs();
   }
-}
-
-function overlap(one: Path, other: Path): boolean {
-  return isWithin(one, other) || isWithin(other, one);
 }
 
 /** A store that throttles or is still indexing has answered. */

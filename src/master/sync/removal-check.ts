@@ -6,7 +6,7 @@
 import { HeadpondError, ignoring } from "../../base/errors.ts";
 import { contentKeyOf, type FileStatus } from "../../base/file.ts";
 import type { InodeId } from "../../base/ids.ts";
-import { isWithin, joinPath, type Path, parentPath, parsePath } from "../../base/path.ts";
+import { isWithin, joinPath, type Path, parentPath, parsePath, pathsOverlap } from "../../base/path.ts";
 import { backticked } from "../../base/shell.ts";
 import type { RecentStoreRequests } from "../../base/status/store-requests.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -73,8 +73,7 @@ export class RemovalCheck {
     const goneNames: string[] = [];
     for (const name of command.goneNames) {
       const path = joinPath(directory, name);
-      if (doubt.paths.some((each) => isWithin(path, each) || isWithin(each, path)))
-        stores.silence.noteOutdated(mount.id, path);
+      if (doubt.paths.some((each) => pathsOverlap(path, each))) stores.silence.noteOutdated(mount.id, path);
       else goneNames.push(name);
     }
     return { ...command, goneNames };
@@ -132,7 +131,7 @@ export class RemovalCheck {
   /** At most one for each name. A file is in use if it is cached or pinned, or its directory has been served as a model. */
   *#filesInUse(directory: Path, names: readonly string[]): Generator<FileStatus> {
     const { namespace, isCached, cachedAtSites } = this.#deps;
-    const near = new Set(cachedAtSites().filter((each) => isWithin(each, directory) || isWithin(directory, each)));
+    const near = new Set(cachedAtSites().filter((each) => pathsOverlap(each, directory)));
     const isAtSite = (path: Path | undefined): boolean =>
       near.size > 0 && path !== undefined && (near.has(path) || isAtSite(parentPath(path)));
     const served = new Map<Path, boolean>();
