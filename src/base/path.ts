@@ -91,6 +91,16 @@ export function baseName(path: Path): string {
   return path.slice(lastSlash(path) + 1);
 }
 
+/** `c` of `a/b/c`. Unlike `baseName`, it takes relative paths and the keys of stores. */
+export function lastName(key: string): string {
+  return key.slice(key.lastIndexOf("/") + 1);
+}
+
+/** `a/b/` of `a/b/c`; empty at the top. */
+export function folderOf(key: string): string {
+  return key.slice(0, key.lastIndexOf("/") + 1);
+}
+
 export function joinPath(parent: Path, name: string): Path {
   return (parent === "/" ? `/${name}` : `${parent}/${name}`) as Path;
 }

@@ -8,6 +8,7 @@ import { mkdir, mkdtemp, open, readdir, rm, stat } from "node:fs/promises";
 import { join } from "node:path";
 import { shareLineage } from "../base/cluster-lineage.ts";
 import { HeadpondError, ignoring, isHeadpondError } from "../base/errors.ts";
+import { lastName } from "../base/path.ts";
 import { MiB } from "../base/units.ts";
 import { NodeDisk } from "../io/disk/node-disk.ts";
 import { silentLogger } from "../io/logger.ts";
@@ -115,7 +116,7 @@ export class BackupStore implements AsyncDisposable {
     await mkdir(scratch, { recursive: true });
     const directory = await mkdtemp(join(scratch, "headpond-backup-"));
     try {
-      for (const file of await this.#files(name)) await this.#download(file, join(directory, baseOf(file)));
+      for (const file of await this.#files(name)) await this.#download(file, join(directory, lastName(file.key)));
       return await use(await backupSource(this.#disk, directory), name);
     } finally {
       await rm(directory, { recursive: true, force: true });
@@ -172,10 +173,6 @@ export class BackupStore implements AsyncDisposable {
   }
 }
 
-function baseOf({ key }: ObjectInfo): string {
-  return key.slice(key.lastIndexOf("/") + 1);
-}
-
 function isAbout(file: ObjectInfo): boolean {
-  return baseOf(file) === aboutName;
+  return lastName(file.key) === aboutName;
 }

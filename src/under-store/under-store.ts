@@ -420,11 +420,6 @@ export function checkKey(key: string): void {
   for (const name of key.split("/")) checkName(name);
 }
 
-/** `c` of `a/b/c`. */
-export function lastName(key: string): string {
-  return key.slice(key.lastIndexOf("/") + 1);
-}
-
 /** Like `checkKey`, but also rejects the mount root. */
 export function checkFileKey(key: string): void {
   if (key === "") throw new HeadpondError("is-a-directory", "the root of a mount is a directory, not a file");

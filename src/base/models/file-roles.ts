@@ -1,9 +1,10 @@
 /** Gives each file of a version its role, from names and sizes. `publish`, the masters and `--reload` have no other rule. Pure. */
 
+import { folderOf } from "../path.ts";
 import { MiB } from "../units.ts";
 import { isConfiguration, isModelWeights, isWeightsName } from "./model-files.ts";
 import { trainingStateAmong } from "./training-state.ts";
-import { essentialAmong, folderOf } from "./uploads.ts";
+import { essentialAmong } from "./uploads.ts";
 
 /**
  * Engines need the first four, although a version may lose a `script` and gain an `unknown` file. A `note` is only guessed to be unneeded: it may be

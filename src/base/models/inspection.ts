@@ -6,14 +6,13 @@
 
 import { BoundedMap } from "../bounded-map.ts";
 import type { FileDescriptor } from "../file.ts";
-import { type Path, relativePath } from "../path.ts";
+import { folderOf, type Path, relativePath } from "../path.ts";
 import { MiB } from "../units.ts";
 import { parseModelJson } from "./abridged-json.ts";
 import { isConfiguration, isModelWeights } from "./model-files.ts";
 import { indexBytesMax, ShardIndexes } from "./shard-indexes.ts";
 import {
   essentialAmong,
-  folderOf,
   indexesAmong,
   leftoverBeside,
   missingComponent,

@@ -4,6 +4,8 @@
  * use this rule. An excluded path is still served when a client requests it explicitly.
  */
 
+import { lastName } from "../path.ts";
+
 const weightsName = /\.(safetensors|gguf|ggml|bin|pt|pth|onnx|h5|msgpack|npz|tflite|ot|mlmodel|engine)$/i;
 
 /** Excluded at any depth, as directories or files. */
@@ -57,7 +59,7 @@ export function belongsToModel(path: string): boolean {
   if (path.startsWith(".") || path.includes("/.") || path.includes("blobs/")) {
     if (toolPaths.test(path) || path.split("/").some((name) => toolNames.has(name))) return false;
   }
-  const name = nameOf(path);
+  const name = lastName(path);
   const dot = name.lastIndexOf(".");
   const ending = name.slice(dot + 1);
   if (unfinishedEndings.has(ending)) return false;
@@ -67,7 +69,7 @@ export function belongsToModel(path: string): boolean {
 
 /** The file that a download or copy tool is still writing under this temporary name, if any. */
 export function unfinishedFile(path: string): string | undefined {
-  const name = nameOf(path);
+  const name = lastName(path);
   const dot = name.lastIndexOf(".");
   const ending = name.slice(dot + 1);
   const isSuffixed = unfinishedEndings.has(ending) || (endingsBesideFiles.has(ending) && ending !== "lock");
@@ -85,14 +87,10 @@ const configuration =
 
 /** Whether the file holds weights that an engine loads, as opposed to the state of a trainer. */
 export function isModelWeights(path: string): boolean {
-  return isWeightsName(path) && !trainingState.test(nameOf(path));
+  return isWeightsName(path) && !trainingState.test(lastName(path));
 }
 
 /** Whether the file is a configuration or tokenizer file that engines load with the weights. */
 export function isConfiguration(path: string): boolean {
-  return configuration.test(nameOf(path));
-}
-
-function nameOf(path: string): string {
-  return path.slice(path.lastIndexOf("/") + 1);
+  return configuration.test(lastName(path));
 }

@@ -1,5 +1,6 @@
 /** Decides from names what `publish` skips, and whether it was given the wrong directory. Pure. */
 
+import { lastName } from "../path.ts";
 import { isInLogFolder } from "./file-roles.ts";
 import { snapshotsOfCache } from "./hub-layout.ts";
 import { isModelWeights } from "./model-files.ts";
@@ -17,7 +18,7 @@ const credentialNames = [
 
 /** Whether well-known tools keep secrets in a file of this name. */
 export function isCredentialFile(path: string): boolean {
-  const name = path.slice(path.lastIndexOf("/") + 1).toLowerCase();
+  const name = lastName(path).toLowerCase();
   return credentialFolder.test(path) || credentialNames.some((pattern) => pattern.test(name));
 }
 
@@ -39,7 +40,7 @@ export function wrongDirectory(paths: readonly string[], mainCommit?: string): W
   if (folders.includes(undefined)) return undefined;
   const checkpoints = [...new Set(folders)].filter((folder) => folder !== undefined);
   const folder = checkpoints
-    .sort((a, b) => preference(a) - preference(b) || compareVersionNames(nameOf(a), nameOf(b)))
+    .sort((a, b) => preference(a) - preference(b) || compareVersionNames(lastName(a), lastName(b)))
     .at(-1);
   return folder === undefined ? undefined : { what: "has only checkpoints, and no weights of its own", folder };
 }
@@ -55,10 +56,6 @@ function checkpointOf(path: string): string | undefined {
 
 /** `final` or `best` is likelier to be meant than a numbered checkpoint, and that than an unfinished one. */
 function preference(folder: string): number {
-  if (isTemporaryName(nameOf(folder))) return 0;
-  return isVersionName(nameOf(folder)) ? 1 : 2;
-}
-
-function nameOf(folder: string): string {
-  return folder.slice(folder.lastIndexOf("/") + 1);
+  if (isTemporaryName(lastName(folder))) return 0;
+  return isVersionName(lastName(folder)) ? 1 : 2;
 }

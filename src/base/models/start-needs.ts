@@ -1,11 +1,11 @@
 /** Finds the files of a model that a start cannot do without, given its selection. Pure. */
 
 import { isHeadpondError } from "../errors.ts";
+import { folderOf } from "../path.ts";
 import { isNeeded, rolesOf } from "./file-roles.ts";
 import type { Needs } from "./inspection.ts";
 import { selectFiles } from "./selection.ts";
 import type { FileSelection } from "./selection-schema.ts";
-import { folderOf } from "./uploads.ts";
 import { chooseWeights } from "./weight-formats.ts";
 
 /** If the selection names no format, an engine would load what `auto` chooses among its files. */

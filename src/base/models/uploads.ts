@@ -1,5 +1,6 @@
 /** Detects incomplete uploads from the names of a version's files, and from the indexes among them. Pure. */
 
+import { folderOf } from "../path.ts";
 import { isConfiguration, isModelWeights, isWeightsName } from "./model-files.ts";
 import { isStrayName, isTemporaryName, isVersionName } from "./version-names.ts";
 import { indexEntries } from "./weight-formats.ts";
@@ -135,9 +136,4 @@ export function shardsOf(paths: readonly string[]): ReadonlyMap<string, Shards> 
     else set.files.push(path);
   }
   return sets;
-}
-
-/** With its trailing slash; empty at the top. */
-export function folderOf(path: string): string {
-  return path.slice(0, path.lastIndexOf("/") + 1);
 }

@@ -5,6 +5,7 @@
  */
 
 import { HeadpondError } from "../errors.ts";
+import { folderOf } from "../path.ts";
 import { isModelWeights, isWeightsName } from "./model-files.ts";
 
 export type WeightsChoice = {
@@ -238,11 +239,6 @@ function quantizationOf(path: string): string | undefined {
 /** Equal for all parts of a split file. */
 function wholeName(path: string): string {
   return path.replace(shardPattern, "");
-}
-
-/** With its trailing slash; empty at the top. */
-function folderOf(path: string): string {
-  return path.slice(0, path.lastIndexOf("/") + 1);
 }
 
 /** The entries of a parsed index such as `model.safetensors.index.json`; none if it is malformed. */

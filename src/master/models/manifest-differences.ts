@@ -6,8 +6,9 @@
 
 import { isNeeded, rolesOf, textName } from "../../base/models/file-roles.ts";
 import { isConfiguration, isModelWeights } from "../../base/models/model-files.ts";
-import { folderOf, missingShard } from "../../base/models/uploads.ts";
+import { missingShard } from "../../base/models/uploads.ts";
 import { chooseWeights } from "../../base/models/weight-formats.ts";
+import { folderOf } from "../../base/path.ts";
 import { manifestBlockBytes } from "../../io/hash/version-manifest.ts";
 
 /** A block as the store returns it repeatedly, compared with its checksum in the manifest. `zeros`: it differs, and a long run of them begins or ends it. */

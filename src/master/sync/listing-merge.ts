@@ -10,7 +10,8 @@
 
 import { compareCodePoints } from "../../base/compare.ts";
 import type { ListedRow } from "../../base/file.ts";
-import { type ListEntry, lastName } from "../../under-store/under-store.ts";
+import { lastName } from "../../base/path.ts";
+import type { ListEntry } from "../../under-store/under-store.ts";
 
 export type KnownChild = {
   readonly name: string;

@@ -4,6 +4,7 @@
  */
 
 import { HeadpondError, throwIfCancelled } from "../../base/errors.ts";
+import { lastName } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { type RemoveOptions, type RenameOptions, requireEtag } from "../../under-store/conditions.ts";
@@ -16,7 +17,6 @@ import {
   type ListEntry,
   type ListOptions,
   type ListPage,
-  lastName,
   type ObjectInfo,
   type ReadOptions,
   type UnderStore,

@@ -9,8 +9,9 @@ import { compareCodePoints } from "../../base/compare.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
+import { lastName } from "../../base/path.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
-import { type ListEntry, type ListPage, lastName } from "../under-store.ts";
+import type { ListEntry, ListPage } from "../under-store.ts";
 
 /** Limit and idle timeout for listings that stay open between pages. */
 const idleListingsMax = 16;

@@ -14,7 +14,7 @@
 import { defined } from "../../base/defined.ts";
 import { errnoOf, HeadpondError, isMissingFile, messageOf, throwIfCancelled } from "../../base/errors.ts";
 import { forEachConcurrently } from "../../base/for-each-concurrently.ts";
-import { isWithin } from "../../base/path.ts";
+import { isWithin, lastName } from "../../base/path.ts";
 import { isRefusedLink, type LinkGuard, type LinkUse } from "../../base/symlinks.ts";
 import type { Disk } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -28,7 +28,6 @@ import {
   type ListEntry,
   type ListOptions,
   type ListPage,
-  lastName,
   type ObjectInfo,
   pageLimit,
   type ReadOptions,

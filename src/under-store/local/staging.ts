@@ -2,6 +2,7 @@
 
 import { HeadpondError, throwIfCancelled } from "../../base/errors.ts";
 import { fileSystemEtag, isSameFile } from "../../base/file-system-etag.ts";
+import { lastName } from "../../base/path.ts";
 import type { Random } from "../../base/random.ts";
 import { Slots } from "../../base/slots.ts";
 import { closeAfter, type Disk, type DiskFile, unlinkIfThere } from "../../io/disk/disk.ts";
@@ -17,7 +18,7 @@ import {
   stagedName,
   stagedObjectGone,
 } from "../staging.ts";
-import { checkFileKey, type ListEntry, lastName, type ObjectInfo } from "../under-store.ts";
+import { checkFileKey, type ListEntry, type ObjectInfo } from "../under-store.ts";
 import { ignoreAbsence } from "./errors.ts";
 import { fill } from "./fill.ts";
 import { isTemporaryName } from "./listings.ts";

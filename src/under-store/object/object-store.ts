@@ -7,6 +7,7 @@
  */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { lastName } from "../../base/path.ts";
 import { MiB } from "../../base/units.ts";
 import type { HttpClientResponse } from "../../io/http/client-response.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -30,7 +31,6 @@ import {
   type ListEntry,
   type ListOptions,
   type ListPage,
-  lastName,
   type NextTreePage,
   type ObjectInfo,
   pageLimit,
