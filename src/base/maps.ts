@@ -16,6 +16,13 @@ export function removeFrom<Key, Value>(sets: Map<Key, Set<Value>>, key: Key, val
   if (set?.delete(value) === true && set.size === 0) sets.delete(key);
 }
 
+/** Adds `step` to the count of `key`, and removes the key when that reaches 0. */
+export function addToCount<Key>(counts: Map<Key, number>, key: Key, step: number): void {
+  const count = (counts.get(key) ?? 0) + step;
+  if (count === 0) counts.delete(key);
+  else counts.set(key, count);
+}
+
 /** `getOrInsertComputed` for a cache of requests: callers share the result, and a failure is not cached. */
 export function getOrRequest<Key, Value>(
   cache: { getOrInsertComputed(key: Key, create: () => Promise<Value>): Promise<Value>; delete(key: Key): unknown },

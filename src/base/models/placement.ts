@@ -7,6 +7,7 @@
 import { HeadpondError } from "../errors.ts";
 import type { WorkerId } from "../ids.ts";
 import { type Labels, type LabelTerm, matchesLabels, parseLabelTerm } from "../labels.ts";
+import { addTo } from "../maps.ts";
 import { isPartOf, type Place, type PlacePart, placeParts as parts } from "../place.ts";
 
 export type Spread = {
@@ -72,9 +73,7 @@ export function areasOf({ wanted, labels: terms, each, count }: Spread, workers:
     );
     if (!isMeant || !matchesLabels(labels, terms)) continue;
     const name = each === undefined ? "" : values.slice(0, parts.indexOf(each) + 1).join("/");
-    const area = areas.get(name);
-    if (area === undefined) areas.set(name, new Set([id]));
-    else area.add(id);
+    addTo(areas, name, id);
   }
   return Array.from(areas, ([name, ids]) => ({ name, workers: ids, copies: Math.min(count ?? ids.size, ids.size) }));
 }

@@ -3,6 +3,7 @@
 import { parseAddress } from "../../base/address.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { parseFileVersionId, type WorkerId } from "../../base/ids.ts";
+import { addToCount } from "../../base/maps.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Network } from "../../io/network.ts";
@@ -51,7 +52,7 @@ export class WorkerUploads {
     signal: AbortSignal,
   ): Promise<string> {
     const worker = this.#choose(upload, isArchived);
-    this.#count(worker.id, 1);
+    addToCount(this.#running, worker.id, 1);
     try {
       return await this.#call(worker, upload, onProgress, signal);
     } catch (error) {
@@ -60,7 +61,7 @@ export class WorkerUploads {
       const { code, message, retryable } = error;
       throw new HeadpondError(code, `worker ${worker.id}: ${message}`, { cause: error, retryable });
     } finally {
-      this.#count(worker.id, -1);
+      addToCount(this.#running, worker.id, -1);
     }
   }
 
@@ -104,11 +105,5 @@ export class WorkerUploads {
     return registry
       .serving()
       .filter((each) => sizeBytes === 0 || blockMap.isComplete(each.id, inodeId, contentVersion));
-  }
-
-  #count(worker: WorkerId, change: number): void {
-    const count = (this.#running.get(worker) ?? 0) + change;
-    if (count === 0) this.#running.delete(worker);
-    else this.#running.set(worker, count);
   }
 }

@@ -9,6 +9,7 @@
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { SessionId } from "../../base/ids.ts";
+import { addToCount } from "../../base/maps.ts";
 import { quote } from "../../base/quote.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { sessionsMax } from "../../namespace/session-table.ts";
@@ -113,16 +114,14 @@ class RetryOwners {
 
   async #withOwnId(given: string, context: RequestContext, run: (id: string) => unknown): Promise<unknown> {
     const id = this.#journaledId(given, context);
-    this.#running.set(id, (this.#running.get(id) ?? 0) + 1);
+    addToCount(this.#running, id, 1);
     try {
       return await run(id);
     } catch (error) {
       if (!isHeadpondError(error, "invalid") || !error.message.includes(quote(id))) throw error;
       throw new HeadpondError("invalid", error.message.split(quote(id)).join(quote(given)));
     } finally {
-      const left = (this.#running.get(id) ?? 1) - 1;
-      if (left === 0) this.#running.delete(id);
-      else this.#running.set(id, left);
+      addToCount(this.#running, id, -1);
     }
   }
 

@@ -11,6 +11,7 @@ import type { SizedFile, TeamLease } from "../../base/auth/quotas.ts";
 import { defined } from "../../base/defined.ts";
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
+import { addToCount } from "../../base/maps.ts";
 import { type LeaseKind, type LeaseStatus, protectsFiles, workerLeasesMax } from "../../base/models/leases.ts";
 import { KeyedMutex } from "../../base/mutex.ts";
 import type { Path } from "../../base/path.ts";
@@ -368,8 +369,8 @@ export class LeaseStore {
     this.#statuses = undefined;
     this.#ofTeams = undefined;
     if (isEvictable || !this.#folders.has(cacheDirectory)) return;
-    addTo(this.#directories, directory, step);
-    for (const [, id] of tree.files) addTo(this.#files, id, step);
+    addToCount(this.#directories, directory, step);
+    for (const [, id] of tree.files) addToCount(this.#files, id, step);
     for (const [, id] of tree.files) this.#touched.push(id);
   }
 
@@ -473,10 +474,4 @@ function idOf(keySha256: string): string {
 
 function logFields({ id, path, tree, kind, holder }: Lease): Record<string, string> {
   return { id, path, commit: tree.commit, kind, holder };
-}
-
-function addTo<Key>(counts: Map<Key, number>, key: Key, step: number): void {
-  const count = (counts.get(key) ?? 0) + step;
-  if (count === 0) counts.delete(key);
-  else counts.set(key, count);
 }

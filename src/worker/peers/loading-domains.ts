@@ -5,6 +5,7 @@
 import { BoundedMap } from "../../base/bounded-map.ts";
 import type { PriceLocation } from "../../base/egress/prices.ts";
 import type { FileVersionId, JobId } from "../../base/ids.ts";
+import { addTo } from "../../base/maps.ts";
 
 /** Lifetime of another region's report of a load for which no order has arrived. */
 const announcedMs = 10_000;
@@ -33,11 +34,7 @@ export class LoadingDomains {
   begin(jobId: JobId, domains: readonly string[], files: Iterable<FileVersionId>): void {
     if (domains.length < 2) return;
     this.#byJob.set(jobId, domains as readonly PriceLocation[]);
-    for (const id of files) {
-      const jobs = this.#jobs.get(id);
-      if (jobs === undefined) this.#jobs.set(id, new Set([jobId]));
-      else jobs.add(jobId);
-    }
+    for (const id of files) addTo(this.#jobs, id, jobId);
   }
 
   end(jobId: JobId): void {

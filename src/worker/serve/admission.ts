@@ -8,6 +8,7 @@ import { BoundedMap } from "../../base/bounded-map.ts";
 import type { PriceLocation } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileVersionId } from "../../base/ids.ts";
+import { addToCount } from "../../base/maps.ts";
 import type { Clock } from "../../io/clock.ts";
 import { equalSecrets } from "../../io/hash/hash.ts";
 import { type Arrival, LocalRule } from "../../io/local-rule.ts";
@@ -156,22 +157,15 @@ export class Admission {
     const transfer = cut === undefined ? undefined : { holder, check, cut };
     if (transfer !== undefined) this.#transfers.add(transfer);
     const ticket = holder && shown.ticket;
-    this.#countUse(ticket, 1);
+    if (ticket !== undefined) addToCount(this.#ticketsInUse, ticket, 1);
     try {
       return await serve(redact, holder?.name, holder?.site as PriceLocation | undefined);
     } catch (error) {
       throw redact(error);
     } finally {
       if (transfer !== undefined) this.#transfers.delete(transfer);
-      this.#countUse(ticket, -1);
+      if (ticket !== undefined) addToCount(this.#ticketsInUse, ticket, -1);
     }
-  }
-
-  #countUse(ticket: string | undefined, change: 1 | -1): void {
-    if (ticket === undefined) return;
-    const count = (this.#ticketsInUse.get(ticket) ?? 0) + change;
-    if (count > 0) this.#ticketsInUse.set(ticket, count);
-    else this.#ticketsInUse.delete(ticket);
   }
 
   #holderOf(ticket: string | undefined, subject: TicketSubject | undefined): TicketHolder {

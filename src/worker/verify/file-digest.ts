@@ -10,6 +10,7 @@
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { type BlockIndex, type FileVersionId, parseFileVersionId } from "../../base/ids.ts";
+import { addToCount } from "../../base/maps.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import { aheadOfReaderPriority } from "../../base/urgency.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -186,7 +187,7 @@ export class FileDigests {
     if (!this.isPending(file)) return;
     this.throwIfRefused(file);
     const { id } = file;
-    this.#waiters.set(id, (this.#waiters.get(id) ?? 0) + 1);
+    addToCount(this.#waiters, id, 1);
     try {
       if (file.isPassThrough) return await this.#verifyPassThrough(file, signal);
       const task = this.#tasks.get(file) ?? this.#start(file, true);
@@ -194,9 +195,7 @@ export class FileDigests {
       task.wake();
       await untilAborted(task.done, signal);
     } finally {
-      const others = (this.#waiters.get(id) ?? 1) - 1;
-      if (others > 0) this.#waiters.set(id, others);
-      else this.#waiters.delete(id);
+      addToCount(this.#waiters, id, -1);
     }
   }
 

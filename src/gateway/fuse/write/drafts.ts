@@ -5,6 +5,7 @@
  */
 
 import { HeadpondError, toHeadpondError } from "../../../base/errors.ts";
+import { addTo, removeFrom } from "../../../base/maps.ts";
 import { baseName, isWithin, type Path, parentPath } from "../../../base/path.ts";
 import { errnoFor } from "../failures.ts";
 import type { LocalChanges } from "../file-system.ts";
@@ -419,14 +420,12 @@ export class Drafts implements LocalChanges {
 
   #index(draft: Draft): void {
     for (let path: Path | undefined = this.#pathOf(draft); path !== undefined; path = parentPath(path))
-      this.#within.getOrInsertComputed(path, () => new Set()).add(draft);
+      addTo(this.#within, path, draft);
   }
 
   #unindex(draft: Draft): void {
     for (let path: Path | undefined = this.#pathOf(draft); path !== undefined; path = parentPath(path)) {
-      const drafts = this.#within.get(path);
-      drafts?.delete(draft);
-      if (drafts?.size === 0) this.#within.delete(path);
+      removeFrom(this.#within, path, draft);
     }
   }
 

@@ -7,6 +7,7 @@
  */
 
 import { assert } from "../../../base/assert.ts";
+import { addTo, removeFrom } from "../../../base/maps.ts";
 import type { Path } from "../../../base/path.ts";
 import { type Files, keyOf } from "../model-tree.ts";
 import { type Stage, type State, type Tree, type TreeData, transitions } from "./state.ts";
@@ -98,7 +99,7 @@ function stepTree(state: State, tree: TreeData, event: TreeEvent, context: Conte
       const isNewlyFirst = event.isFirst && choose(state, tree);
       if (tree.roots.includes(event.root)) return isNewlyFirst ? [check(tree)] : [];
       tree.roots = [...tree.roots, event.root];
-      include(state.byRoot, event.root, tree);
+      addTo(state.byRoot, event.root, tree);
       return [{ kind: "report", tree }, check(tree)];
     }
     case "started": {
@@ -168,7 +169,7 @@ function inspected(state: State, tree: TreeData, findings: Findings, context: Co
     case "foreign": {
       const actions = [...withdraw(state, tree), ...demote(state, tree)];
       move(tree, "stranded");
-      for (const [, id] of tree.record.files) exclude(state.byFile, id, tree);
+      for (const [, id] of tree.record.files) removeFrom(state.byFile, id, tree);
       return [...actions, { kind: "disown", tree }];
     }
     case "missing":
@@ -263,10 +264,10 @@ function plan(state: State, identity: Identity): Action[] {
   const actions = former === undefined || former === tree ? [] : demote(state, former);
   state.current.set(key, tree);
   if (tree.stage === "stranded") move(tree, "withdrawn");
-  for (const [, id] of tree.record.files) exclude(state.byFile, id, tree);
+  for (const [, id] of tree.record.files) removeFrom(state.byFile, id, tree);
   tree.record = identity.record;
   tree.clusterId = identity.clusterId;
-  for (const [, id] of tree.record.files) include(state.byFile, id, tree);
+  for (const [, id] of tree.record.files) addTo(state.byFile, id, tree);
   return actions;
 }
 
@@ -287,16 +288,16 @@ function add(state: State, identity: Identity, stage: Stage): TreeData {
   const unused = { use: undefined, startedMs: -Infinity, replacedMs: undefined, isUnwanted: false, isListed: false };
   const tree: TreeData = { stage, held: new Map(), roots: [root], names: [], links: [], ...unused, ...identity };
   state.trees.set(tree.directory, tree);
-  include(state.byRoot, root, tree);
-  for (const [, id] of files) include(state.byFile, id, tree);
+  addTo(state.byRoot, root, tree);
+  for (const [, id] of files) addTo(state.byFile, id, tree);
   return tree;
 }
 
 function forget(state: State, tree: TreeData): Action[] {
   state.trees.delete(tree.directory);
   for (const name of tree.links) setLink(state, tree, name, false);
-  for (const root of tree.roots) exclude(state.byRoot, root, tree);
-  for (const [, id] of tree.record.files) exclude(state.byFile, id, tree);
+  for (const root of tree.roots) removeFrom(state.byRoot, root, tree);
+  for (const [, id] of tree.record.files) removeFrom(state.byFile, id, tree);
   return [...demote(state, tree), { kind: "report", tree }];
 }
 
@@ -315,18 +316,9 @@ function choose(state: State, tree: Tree): boolean {
 
 function setLink(state: State, tree: TreeData, name: string, exists: boolean): void {
   tree.links = [...tree.links.filter((each) => each !== name), ...(exists ? [name] : [])];
-  (exists ? include : exclude)(state.byLink, name, tree);
+  (exists ? addTo : removeFrom)(state.byLink, name, tree);
 }
 
 const check = (tree: Tree): Action => ({ kind: "check", tree });
 const holders = (state: State, name: string): Tree[] => [...(state.byLink.get(name) ?? [])];
 const wholeKey = ({ record: { name, commit } }: Tree): string => keyOf({ name, commit });
-
-function include<Key>(index: Map<Key, Set<Tree>>, key: Key, tree: Tree): void {
-  index.getOrInsertComputed(key, () => new Set()).add(tree);
-}
-
-function exclude<Key>(index: Map<Key, Set<Tree>>, key: Key, tree: Tree): void {
-  index.get(key)?.delete(tree);
-  if (index.get(key)?.size === 0) index.delete(key);
-}
