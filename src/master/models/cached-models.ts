@@ -21,7 +21,7 @@ export type CachedModelsDependencies = {
   readonly namespace: Pick<Namespace, "places" | "find">;
   readonly files: Pick<TreeFiles, "describe">;
   readonly changes: Pick<ChangedPaths, "index" | "contentsIndex" | "since">;
-  readonly blockMap: Pick<BlockMap, "heldBy" | "holders" | "slice" | "onChange">;
+  readonly blockMap: Pick<BlockMap, "heldBy" | "holders" | "versions" | "onChange">;
   readonly slices: Pick<TimeSlices, "forEach">;
 };
 
@@ -86,12 +86,7 @@ export class CachedModels {
   }
 
   *#allContents(): Generator<FileVersionId> {
-    let cursor = 0;
-    do {
-      const { versions, next } = this.#deps.blockMap.slice(cursor, pageVersions);
-      for (const { id } of versions) yield id;
-      cursor = next;
-    } while (cursor !== 0);
+    for (const { id } of this.#deps.blockMap.versions(pageVersions)) yield id;
   }
 
   #lookUp(id: FileVersionId): Path[] {

@@ -57,7 +57,7 @@ type Dependencies = {
   readonly terms: Terms;
   readonly namespace: Namespace;
   readonly changes: Pick<ChangedPaths, "index" | "since">;
-  readonly blockMap: Pick<BlockMap, "onChange" | "versionCount" | "slice" | "holders" | "heldBy">;
+  readonly blockMap: Pick<BlockMap, "onChange" | "versionCount" | "slice" | "versions" | "holders" | "heldBy">;
   readonly held: Pick<RetainedVersions, "has" | "isKnown">;
   readonly separated: Pick<SeparatedCopies, "sources">;
   readonly pins: Pick<PinReconciler, "check" | "free">;
@@ -150,12 +150,7 @@ export class DeletedCopies {
   *#cached(): Generator<FileVersionId> {
     // Those that have left the caches are checked too, to forget them.
     yield* [...this.#state().added, ...this.#state().unwanted.keys()];
-    let cursor = 0;
-    do {
-      const { versions, next } = this.#deps.blockMap.slice(cursor, pageVersions);
-      for (const { id } of versions) yield id;
-      cursor = next;
-    } while (cursor !== 0);
+    for (const { id } of this.#deps.blockMap.versions(pageVersions)) yield id;
   }
 
   /** The contents that were last seen at these paths, in them, or anywhere below one that is gone. */

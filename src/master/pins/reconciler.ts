@@ -195,12 +195,7 @@ export class PinReconciler {
   }
 
   *#everything(): Generator<Check> {
-    let cursor = 0;
-    do {
-      const { versions, next } = this.#deps.blockMap.slice(cursor, pageRows);
-      for (const version of versions) yield { version };
-      cursor = next;
-    } while (cursor > 0);
+    for (const version of this.#deps.blockMap.versions(pageRows)) yield { version };
   }
 
   *#below(path: Path): Generator<Check> {

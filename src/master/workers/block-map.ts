@@ -275,6 +275,16 @@ export class BlockMap {
     return { versions, next: at < this.#versions.length ? at : 0 };
   }
 
+  /** All versions, read in slices of `limit`. The map may change between them. */
+  *versions(limit: number): Generator<MappedVersion> {
+    let cursor = 0;
+    do {
+      const { versions, next } = this.slice(cursor, limit);
+      yield* versions;
+      cursor = next;
+    } while (cursor > 0);
+  }
+
   #worker(id: WorkerId): Worker {
     return present(this.#workers.get(id), `worker ${id} is in the block map`);
   }

@@ -171,16 +171,14 @@ export class MasterLinks {
 
   /** Asks the leader. Throws `unavailable` if there is none. */
   async leaseOrigins(demands: OriginDemand[]): Promise<readonly OriginLease[]> {
-    const master = this.inCharge()?.master;
-    if (master === undefined) throw new HeadpondError("unavailable", "no leading master can be reached");
+    const master = this.#leader();
     const { id: workerId, incarnation } = this.#served.worker;
     return (await master.leaseOrigins({ workerId, incarnation, demands })).leases;
   }
 
   /** Asks the leader, and returns the team's quota here. Throws `no-space`, or `unavailable` if there is no leader. */
   async admitLease(lease: TeamLease, others: TeamLease[]): Promise<number | undefined> {
-    const master = this.inCharge()?.master;
-    if (master === undefined) throw new HeadpondError("unavailable", "no leading master can be reached");
+    const master = this.#leader();
     return (await master.admitLease?.({ workerId: this.#served.worker.id, lease, others }))?.limitBytes;
   }
 
@@ -203,8 +201,7 @@ export class MasterLinks {
   async reportEgress(
     update: Omit<EgressRequest, "workerId" | "incarnation">,
   ): ReturnType<MasterConnection["reportEgress"]> {
-    const master = this.inCharge()?.master;
-    if (master === undefined) throw new HeadpondError("unavailable", "no leading master can be reached");
+    const master = this.#leader();
     const { id: workerId, incarnation } = this.#served.worker;
     return master.reportEgress({ workerId, incarnation, ...update });
   }
@@ -239,8 +236,7 @@ export class MasterLinks {
     waits: boolean,
     suspect?: number,
   ): Promise<readonly ManifestAnswer[]> {
-    const master = this.inCharge()?.master;
-    if (master === undefined) throw new HeadpondError("unavailable", "no leading master can be reached");
+    const master = this.#leader();
     const request = {
       ids: files.map(({ id }) => id),
       waits,
@@ -252,16 +248,14 @@ export class MasterLinks {
 
   /** Workers that should cache a version being written through this one. Throws `unavailable` without a leader. */
   async copiersOf(id: FileVersionId, sizeBytes: number): Promise<readonly WorkerId[]> {
-    const master = this.inCharge()?.master;
-    if (master === undefined) throw new HeadpondError("unavailable", "no leading master can be reached");
+    const master = this.#leader();
     const { id: workerId, incarnation } = this.#served.worker;
     return (await master.copiers({ workerId, incarnation, id, sizeBytes })).workers;
   }
 
   /** Workers that may store a `workers://` file being written through this one. Throws `unavailable`. */
   async keepersOf(id: FileVersionId, sizeBytes: number): Promise<Keepers> {
-    const master = this.inCharge()?.master;
-    if (master === undefined) throw new HeadpondError("unavailable", "no leading master can be reached");
+    const master = this.#leader();
     const { id: workerId, incarnation } = this.#served.worker;
     return master.keepers({ workerId, incarnation, id, sizeBytes });
   }
@@ -283,6 +277,12 @@ export class MasterLinks {
 
   get #served(): Client {
     return present(this.#client, "there are links once the worker can be reached");
+  }
+
+  #leader(): MasterConnection {
+    const master = this.inCharge()?.master;
+    if (master === undefined) throw new HeadpondError("unavailable", "no leading master can be reached");
+    return master;
   }
 
   #open(master: MasterConnection): void {
