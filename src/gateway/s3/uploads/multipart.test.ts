@@ -6,8 +6,9 @@ import type { HttpRequest } from "../../../io/http/request.ts";
 import type { HttpResponse } from "../../../io/http/response.ts";
 import { ManualClock } from "../../../testing/memory/manual-clock.ts";
 import type { CopySource } from "../copy-source.ts";
+import type { S3Exchange } from "../s3-exchange.ts";
 import { xmlDocument, xmlElement, xmlText } from "../xml-writing.ts";
-import { type MultipartParts, MultipartUploads, type UploadRequest } from "./multipart.ts";
+import { type MultipartParts, MultipartUploads } from "./multipart.ts";
 
 test("a list of uploads continues if another worker has more of them than it returned", async () => {
   const upload = xmlElement("Upload", xmlText("Key", "k"), xmlText("UploadId", "u"), xmlText("Initiated", "then"));
@@ -44,7 +45,7 @@ test("an upload is assembled once, even if the caller's permissions are refreshe
   const complete = async (): Promise<string> => {
     let answer = "";
     const response = { headSent: false, bytes: (_status: number, bytes: Buffer) => (answer = String(bytes)) };
-    const each: UploadRequest = {
+    const each: S3Exchange = {
       request: { method: "POST", headers: {}, borrowedStream } as unknown as HttpRequest,
       response: response as unknown as HttpResponse,
       checked: { caller: { name: "x", mayWrite: true }, payload: "UNSIGNED-PAYLOAD" },

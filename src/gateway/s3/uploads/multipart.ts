@@ -14,8 +14,6 @@ import type { XmlNode } from "../../../base/xml.ts";
 import { readCurrent } from "../../../client/read-current.ts";
 import type { Clock } from "../../../io/clock.ts";
 import type { HttpRequest } from "../../../io/http/request.ts";
-import type { HttpResponse } from "../../../io/http/response.ts";
-import type { CheckedRequest } from "../auth/authentication.ts";
 import { BodyChecks, type Checksum, checksumAlgorithmOf, checksumTypeOf, compositeChecksum } from "../checksums.ts";
 import { readConditions, refuseConditions, requireTime } from "../conditions.ts";
 import type { CopySource } from "../copy-source.ts";
@@ -25,7 +23,7 @@ import type { ObjectWriter } from "../object-writer.ts";
 import { readPartNumber } from "../query-numbers.ts";
 import { RequestBody } from "../request-body.ts";
 import { S3Error } from "../s3-error.ts";
-import { sendXml } from "../s3-exchange.ts";
+import { type S3Exchange, sendXml } from "../s3-exchange.ts";
 import { answerSlowly } from "../slow-answer.ts";
 import { malformed, readXml } from "../xml-reading.ts";
 import { xmlDocument, xmlText } from "../xml-writing.ts";
@@ -39,15 +37,6 @@ const partBytesMax = 5 * 1024 ** 3;
 const documentBytesMax = 8 * 1024 * 1024;
 /** Number of completion results retained for clients that lost the response and retry. */
 export const completedMax = 1000;
-
-export type UploadRequest = {
-  readonly request: HttpRequest;
-  readonly response: HttpResponse;
-  readonly checked: CheckedRequest;
-  readonly bucket: string;
-  readonly bucketPath: Path;
-  readonly key: string;
-};
 
 export type MultipartParts = {
   readonly store: UploadStore;
@@ -74,7 +63,7 @@ export class MultipartUploads {
   }
 
   /** `POST ?uploads`. */
-  async create({ request, response, bucket, key }: UploadRequest, notes: ObjectNotes): Promise<void> {
+  async create({ request, response, bucket, key }: S3Exchange, notes: ObjectNotes): Promise<void> {
     const { relay, locator, clock, isDraining } = this.#parts;
     if (isDraining() && (await relay.passToAny(request, response))) return;
     const id = locator.newId();
@@ -90,7 +79,7 @@ export class MultipartUploads {
   }
 
   /** Serves a request with an `uploadId`, on the worker that has the upload. `copy` opens the source of UploadPartCopy. */
-  async serve(each: UploadRequest, uploadId: string, path: Path, copy: () => Promise<CopySource>): Promise<void> {
+  async serve(each: S3Exchange, uploadId: string, path: Path, copy: () => Promise<CopySource>): Promise<void> {
     const { relay, locator, handover } = this.#parts;
     const { request, response } = each;
     const holder = this.#store.has(uploadId) ? undefined : await locator.find(uploadId, request.signal);
@@ -117,7 +106,7 @@ export class MultipartUploads {
     for (const { id, about } of this.#store.list()) if (about.bucket === bucket) await this.#store.remove(id);
   }
 
-  async #serveHere(each: UploadRequest, uploadId: string, path: Path, copy: () => Promise<CopySource>): Promise<void> {
+  async #serveHere(each: S3Exchange, uploadId: string, path: Path, copy: () => Promise<CopySource>): Promise<void> {
     const { request, response } = each;
     const { clock } = this.#parts;
     switch (request.method) {
@@ -145,13 +134,13 @@ export class MultipartUploads {
   }
 
   /** Throws `NoSuchUpload` unless the upload belongs to this bucket and key. */
-  #about({ bucket, key }: UploadRequest, uploadId: string): UploadAbout {
+  #about({ bucket, key }: S3Exchange, uploadId: string): UploadAbout {
     const about = this.#store.about(uploadId);
     if (about.bucket !== bucket || about.key !== key) throw noSuchUpload();
     return about;
   }
 
-  async #putPart(each: UploadRequest, uploadId: string): Promise<void> {
+  async #putPart(each: S3Exchange, uploadId: string): Promise<void> {
     const { request, response, checked } = each;
     const { algorithm } = this.#about(each, uploadId);
     const body = new RequestBody(request, checked, "object", algorithm);
@@ -163,7 +152,7 @@ export class MultipartUploads {
     response.empty(200, { etag: `"${md5}"`, ...body.confirmed });
   }
 
-  async #copyPart(each: UploadRequest, uploadId: string, { file, position, length }: CopySource): Promise<string> {
+  async #copyPart(each: S3Exchange, uploadId: string, { file, position, length }: CopySource): Promise<string> {
     const { algorithm } = this.#about(each, uploadId);
     const checks = new BodyChecks({}, "", algorithm);
     const body = checks.through(file.borrowedStream({ position, length }));
@@ -175,7 +164,7 @@ export class MultipartUploads {
     return xmlDocument("CopyPartResult", ...elements, checksumElement(algorithm, checksum));
   }
 
-  async #complete(each: UploadRequest, uploadId: string, path: Path): Promise<string> {
+  async #complete(each: S3Exchange, uploadId: string, path: Path): Promise<string> {
     const { completed } = this.#parts;
     const body = new RequestBody(each.request, each.checked, "document");
     const document = readXml(await body.text(documentBytesMax), "CompleteMultipartUpload");
@@ -190,7 +179,7 @@ export class MultipartUploads {
   }
 
   async #assemble(
-    { request, bucket, bucketPath, key }: UploadRequest,
+    { request, bucket, bucketPath, key }: S3Exchange,
     uploadId: string,
     path: Path,
     parts: readonly UploadPart[],
