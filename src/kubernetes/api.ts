@@ -2,6 +2,7 @@
 
 import { ApiException, AppsV1Api, CoreV1Api, KubeConfig, type RequestContext } from "@kubernetes/client-node";
 import { HeadpondError } from "../base/errors.ts";
+import { parseJson } from "../base/lenient.ts";
 import { untilAborted } from "../base/until-aborted.ts";
 import type { Clock } from "../io/clock.ts";
 import { timeoutSignal } from "../io/timeout-signal.ts";
@@ -77,9 +78,6 @@ export function kubernetesError(action: string, error: unknown): HeadpondError {
 
 /** The API server's explanation, from a `Status` object or its JSON text. */
 function statusMessage(body: unknown): string | undefined {
-  try {
-    return ((typeof body === "string" ? JSON.parse(body) : body) as { readonly message?: string }).message;
-  } catch {
-    return undefined;
-  }
+  const status = typeof body === "string" ? parseJson(body) : body;
+  return (status as { readonly message?: string } | null | undefined)?.message;
 }

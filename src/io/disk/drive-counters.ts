@@ -1,6 +1,7 @@
 /** Reads the request counters of a Linux block device (Documentation/block/stat.rst), which tell slow from hung. */
 
 import fs from "node:fs";
+import { orUndefined } from "../../base/lenient.ts";
 import type { DriveCounters } from "./disk.ts";
 
 /** Undefined for network and memory file systems, without `/sys`, and if the device keeps no statistics. */
@@ -9,13 +10,8 @@ export async function driveCountersOf(path: string): Promise<(() => DriveCounter
   // The encoding of makedev(3).
   const major = ((dev >> 8n) & 0xfffn) | ((dev >> 32n) & ~0xfffn);
   const minor = (dev & 0xffn) | ((dev >> 12n) & 0xffffff00n);
-  const read = (): DriveCounters | undefined => {
-    try {
-      return parseDriveCounters(fs.readFileSync(`/sys/dev/block/${major}:${minor}/stat`, "latin1"));
-    } catch {
-      return undefined;
-    }
-  };
+  const read = (): DriveCounters | undefined =>
+    orUndefined(() => parseDriveCounters(fs.readFileSync(`/sys/dev/block/${major}:${minor}/stat`, "latin1")));
   return read() === undefined ? undefined : read;
 }
 

@@ -15,7 +15,7 @@
 import { BoundedMap } from "../../base/bounded-map.ts";
 import type { DrainStatus } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
-import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, ignoring } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import { type FileVersionId, type JobId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
@@ -352,9 +352,7 @@ export class Drains {
       const file = files.describe(status);
       if (file !== undefined) all.set(file.id, file);
     };
-    await files.forEach(demand.path, visit, signal).catch((error: unknown) => {
-      if (!isHeadpondError(error, "not-found")) throw error;
-    });
+    await files.forEach(demand.path, visit, signal).catch(ignoring("not-found"));
     return { ...demand, files: [...all.values()] };
   }
 }
