@@ -36,6 +36,19 @@ test("the root of a new file system is an empty directory, one with other files 
   });
 });
 
+test("a format that is refused has erased nothing", async () => {
+  const disk = new MemoryDisk();
+  const options = { disk, clock: new NodeClock(), directory: "/m", journal };
+  await formatMaster(options);
+  await disk.makeDirectory("/m/tls");
+  const again = { ...options, journal: { ...journal, clusterId: "c2" as ClusterId }, erase: "c1" };
+  await assert.rejects(formatMaster(again), { code: "already-exists" });
+  assert.equal(await clusterIn(disk, "/m"), "c1");
+  await disk.removeTree("/m/tls");
+  await formatMaster(again);
+  assert.equal(await clusterIn(disk, "/m"), "c2");
+});
+
 test("a directory that has lost its journal is damaged, and formatting is not suggested; one with other files never had any", async () => {
   const disk = new MemoryDisk();
   await formatMaster({ disk, clock: new NodeClock(), directory: "/m", journal });

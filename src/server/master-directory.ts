@@ -146,16 +146,17 @@ export async function formatLocked(options: FormatOptions): Promise<void> {
         `${directory} belongs to cluster ${present.clusterId}, not ${erase}: nothing was erased`,
       );
     }
-    await disk.removeTree(stateDirectory(directory));
-    await disk.removeTree(journalDirectory(directory));
   }
-  const names = await namesIn(disk, directory);
+  const erased = erase === undefined ? [] : [stateDirectory(directory), journalDirectory(directory)];
+  const names = (await namesIn(disk, directory)).filter((name) => !erased.includes(join(directory, name)));
   if (names.length > 0) {
-    throw new HeadpondError(
-      "already-exists",
-      `${directory} is not empty (${names.slice(0, 3).join(", ")}): choose another, or erase it with --erase CLUSTER-ID`,
-    );
+    const remedy =
+      erase === undefined
+        ? "choose another, or erase it with --erase CLUSTER-ID"
+        : "move these away; nothing was erased";
+    throw new HeadpondError("already-exists", `${directory} is not empty (${names.slice(0, 3).join(", ")}): ${remedy}`);
   }
+  for (const path of erased) await disk.removeTree(path);
   const { clusterId } = journal;
   const raft =
     journal.type === "raft"
