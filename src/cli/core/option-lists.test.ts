@@ -61,3 +61,19 @@ test("a list ends at an argument that cannot be one of its values", async () => 
     assert.deepEqual([found.args, found.flags[flag]], [args, values], line);
   }
 });
+
+test("an optional value is not taken from the required arguments", async () => {
+  const cases: [line: string, name: string, flag: string, value: unknown][] = [
+    ["load --artifacts 01-ai/m", "01-ai/m", "artifacts", true],
+    ["load --artifacts org/m --pin", "org/m", "artifacts", true],
+    ["load --artifacts h100 org/m", "org/m", "artifacts", "h100"],
+    ["load org/m --artifacts h100", "org/m", "artifacts", "h100"],
+    ["policy set --match a/b --free chat", "chat", "free", true],
+    ["policy set --wait-for-sites chat --free 5m", "chat", "waitForSites", true],
+    ["policy set --match a/b chat --free 5m", "chat", "free", "5m"],
+  ];
+  for (const [line, name, flag, value] of cases) {
+    const found = await parsed(line);
+    assert.deepEqual([found.args, found.flags[flag]], [[name], value], line);
+  }
+});
