@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
 import type { WorkerId } from "../../base/ids.ts";
-import type { StartReport } from "../../base/models/engine-report.ts";
+import { engineLimits, type StartReport } from "../../base/models/engine-report.ts";
 import type { Policy } from "../../base/models/policies.ts";
 import type { Path } from "../../base/path.ts";
 import { checkRollouts } from "../../base/status/rollouts.ts";
@@ -12,6 +12,7 @@ import { startHooked } from "../../testing/fixtures/hooks.ts";
 import { eventually, FakeWorker } from "../../testing/fixtures/master.ts";
 import { safetensors } from "../../testing/fixtures/weight-files.ts";
 import { FollowingFleet } from "../../testing/sites/following-fleet.ts";
+import { StartTable } from "./start-table.ts";
 
 const { methods } = masterService;
 const chat = "/models/acme/chat";
@@ -65,6 +66,7 @@ test("doctor names the rollback while an engine keeps exiting, also after a fail
   ];
   assert.deepEqual(await problems(), expected);
   const [status] = (await list()).rollouts;
+  assert.match(await (await fetch(`${master.http}/rollouts`)).text(), /keep exiting on v2/);
   assert.deepEqual([status?.state, status?.serving?.path, status?.rejected], ["failed", `${chat}/v2`, []]);
 
   await govern({});
@@ -77,6 +79,32 @@ test("doctor names the rollback while an engine keeps exiting, also after a fail
   assert.deepEqual(await problems(), expected);
   await master.client.call(methods.setAlias, { path: `${chat}@prod`, target: `${chat}/v1`, rollback: true });
   assert.deepEqual(await problems(), []);
+});
+
+test("a team's reports push out no other team's, in memory or in the journal", async (t) => {
+  const { master, worker, govern, exit, problems } = await start(t);
+  await govern({ autoAbort: true, verdictTeams: ["chat"] });
+  const receive = t.mock.method(StartTable.prototype, "receive", { times: 1 });
+  await exit("first", "v1", "started");
+  const starts = receive.mock.calls[0]?.this as StartTable;
+  const report = (team: string, command: string, version: string, stage: StartReport["stage"]): void => {
+    const started = { path: `${chat}/${version}`, commit: "", alias: "prod", worker: "w1" as WorkerId };
+    starts.receive({ ...started, command, stage, hasExited: true }, team, team);
+  };
+  const crash = (team: string, command: string): void => {
+    report(team, command, "v1", "stayed");
+    for (let i = 0; i < 3; i++) report(team, command, "v2", "started");
+  };
+  crash("other", "server");
+  assert.deepEqual(await problems(), []);
+  crash("chat", "server");
+  for (let i = 0; i < engineLimits.enginesMax; i++) report("other", `job ${i}`, "v2", "answered");
+  for (let i = 0; i < 5; i++) crash("other", `server ${i}`);
+  assert.equal((await problems()).length, 1);
+  await eventually("it is journaled", () => master.namespace.documents.settings("exiting-engines/", 2).length === 2);
+  await master.restart();
+  await worker.reattach();
+  await eventually("the next leader reports it", async () => (await problems()).length === 1);
 });
 
 test("exits that say nothing about the version fail no check", async (t) => {

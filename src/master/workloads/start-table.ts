@@ -22,6 +22,8 @@ type Dependencies = StoredDocumentsParts & {
 };
 
 type Engines = BoundedMap<string, EngineStarts>;
+/** Each team has its own limit and document, so that its reports push out no other team's. */
+type Teams = Map<string | undefined, Engines>;
 type Stored = { readonly alias: Path; readonly engines: readonly (readonly [string, EngineStarts])[] };
 
 const journalEveryMs = 1000;
@@ -33,20 +35,24 @@ export class StartTable {
   readonly #deps: Dependencies;
   readonly #stored: StoredDocuments<Stored>;
   /** `exiting`: the aliases that have, or have just had, an engine that keeps exiting. */
-  readonly #state: () => { readonly byAlias: BoundedMap<Path, Engines>; readonly exiting: Set<Path> };
+  readonly #state: () => { readonly byAlias: BoundedMap<Path, Teams>; readonly exiting: Set<Path> };
 
   constructor(dependencies: Dependencies) {
     this.#deps = dependencies;
     this.#stored = new StoredDocuments(dependencies, "exiting-engines/", workloadLimits.rowsMax);
     this.#state = dependencies.terms.local(() => {
-      const weight = { max: rememberedMax, of: ({ size }: Engines) => size };
-      const byAlias = new BoundedMap<Path, Engines>({ entriesMax: rememberedMax, weight });
+      const weight = {
+        max: rememberedMax,
+        of: (teams: Teams) => teams.values().reduce((sum, { size }) => sum + size, 0),
+      };
+      const byAlias = new BoundedMap<Path, Teams>({ entriesMax: rememberedMax, weight });
       const stored = this.#stored.all();
       for (const { alias, engines } of stored) {
         // The journal does not have each further exit.
         for (const [key, { exits, ...rest }] of engines) {
           const renewed = exits && { ...exits, timeMs: this.#stored.nowMs };
-          byAlias.getOrInsertComputed(alias, noEngines).set(key, { ...rest, exits: renewed });
+          const teams = byAlias.getOrInsertComputed(alias, () => new Map());
+          teams.getOrInsertComputed(rest.team, noEngines).set(key, { ...rest, exits: renewed });
         }
       }
       return { byAlias, exiting: new Set(stored.map(({ alias }) => alias)) };
@@ -57,22 +63,29 @@ export class StartTable {
     term.loop("engine-exits", { everyMs: journalEveryMs, isDue: () => this.#state().exiting.size > 0 }, async () => {
       const { byAlias, exiting } = this.#state();
       for (const alias of [...exiting]) {
-        const all = [...(byAlias.get(alias) ?? [])].filter(([, each]) => keepsExiting(each, this.#stored.nowMs));
-        const current = new Map(all);
-        if (all.length === 0) exiting.delete(alias);
-        await this.#stored.change(alias, (stored) => {
-          const isCurrent = stored?.engines.every(
-            ([key, { exits }]) => current.get(key)?.exits?.version.commit === exits?.version.commit,
-          );
-          return all.length === 0 ? undefined : isCurrent ? stored : { alias, engines: all.slice(-journaledMax) };
-        });
-        if (all.length === 0) this.#deps.onChange(splitAlias(alias).series);
+        const teams = [...(byAlias.get(alias) ?? [])].map(([team, engines]) => ({
+          name: team === undefined ? alias : `${alias}/${team}`,
+          all: [...engines].filter(([, each]) => keepsExiting(each, this.#stored.nowMs)),
+        }));
+        const hasEnded = teams.every(({ all }) => all.length === 0);
+        if (hasEnded) exiting.delete(alias);
+        for (const { name, all } of teams) {
+          const current = new Map(all);
+          await this.#stored.change(name, (stored) => {
+            const isCurrent = stored?.engines.every(
+              ([key, { exits }]) => current.get(key)?.exits?.version.commit === exits?.version.commit,
+            );
+            return all.length === 0 ? undefined : isCurrent ? stored : { alias, engines: all.slice(-journaledMax) };
+          });
+        }
+        if (hasEnded) this.#deps.onChange(splitAlias(alias).series);
       }
     });
   }
 
   of(alias: Path): EngineStarts[] {
-    return Array.from(this.#state().byAlias.get(alias) ?? [], ([, engine]) => engine);
+    const teams = this.#state().byAlias.get(alias)?.values() ?? [];
+    return [...teams].flatMap((engines) => Array.from(engines, ([, engine]) => engine));
   }
 
   /** Ignores a version that no such name has served. `owner` is the caller, and `team` is that of the caller. */
@@ -85,11 +98,12 @@ export class StartTable {
       const version = name.history.findLast(({ to }) => isSameOrChanged(to, started, name.series))?.to;
       if (name.name !== report.alias || version === undefined) continue;
       const alias = pathOf(name);
-      const engines = byAlias.get(alias) ?? noEngines();
+      const teams: Teams = byAlias.get(alias) ?? new Map();
+      const engines = teams.getOrInsertComputed(team, noEngines);
       const after = afterStart(engines.get(key), { ...report, version, team }, name.series, nowMs);
       if (after === undefined) engines.delete(key);
       else engines.set(key, after);
-      byAlias.set(alias, engines);
+      byAlias.set(alias, teams);
       if (after !== undefined && keepsExiting(after, nowMs)) exiting.add(alias);
       if (exiting.has(alias)) this.#deps.onChange(name.series);
     }
