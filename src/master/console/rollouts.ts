@@ -97,6 +97,9 @@ function summaryOf(rollout: RolloutStatus): Content {
     pauseLeftMs === undefined ? undefined : `${formatDuration(pauseLeftMs)} of this wave are left`,
     aborted && describeAbort(path, aborted),
     cause === "damaged" ? undefined : describeOverwrite(rollout),
+    rollout.exiting === rollout.reason ? undefined : rollout.exiting,
+    // It begins with a version's name, which must keep its case.
+    rollout.ignoredRun && `the version ${rollout.ignoredRun}`,
   ].filter((text) => text !== undefined);
   return sentences.length > 0 && html`<p class="inset">${withCode(sentences.map(sentence).join(" "))}</p>`;
 }

@@ -124,6 +124,7 @@ for (const mount of ["/models", "/m"]) {
         const [{ code, state, message = "" } = {}] = await findings();
         assert.deepEqual([code, state], ["version-ignored", "warning"]);
         assert.match(message, /^checkpoint-100 was written after checkpoint-7\d\d, but is not rolled out/);
+        assert.match(await (await fetch(`${test.http}/rollouts`)).text(), /checkpoint-100 was written after/);
         await setAlias("checkpoint-100");
         assert.deepEqual(
           (await findings()).filter((each) => each.code === code),
