@@ -38,6 +38,8 @@ export function addMigrate({ signal }: Commands, parent: Commands["program"]): v
     .option("--listen <address>", "With --dir: the host:port at which other masters reach its journal")
     .run(signal, async (context, flags) => {
       if (flags["dir"] === undefined) return (await import("./migrate-online.ts")).migrateOnline(context, flags);
+      if (flags["abort"] === true)
+        throw new HeadpondError("invalid", "--abort is for a running cluster: with --dir, --to local reverts");
       const directory = String(flags["dir"]);
       const to = String(flags["to"]);
       const disk = new NodeDisk({ isPrivate: true });
