@@ -36,7 +36,7 @@ export function checkRollouts({ rollouts, isRestored }: RolloutList): RolloutFin
       const key = `${path.slice(0, path.lastIndexOf("@"))} ${message}`;
       return !said.has(key) && said.add(key);
     });
-    const remedy = "Restart the pods or engines that hold it. `headpond rollout status` shows each site.";
+    const remedy = "Move the names and restart the engines that hold it. `headpond rollout status` shows each site.";
     const isHeld = state === "paused" || (state === "restored" && isRestored !== true);
     const overwritten = {
       code: "rollout-overwritten",
@@ -89,7 +89,7 @@ function stopped(rollout: RolloutStatus): Omit<RolloutFinding, "check">[] {
   // A pool that is scaled to zero has no workers on purpose, and its policy says so. The others have findings of their own.
   if (state === "failed" && cause !== "no-workers" && cause !== "damaged" && cause !== "unlisted") {
     const remedy = "Repair the cause, publish a newer version, or run `headpond rollout abort` or `headpond rollback`.";
-    return [{ code: "rollout-failed", state: "problem", message, remedy }];
+    return [{ code: "rollout-failed", state: "problem", message, ...(cause !== "serves-rejected" && { remedy }) }];
   }
   if (idleMs >= rolloutLimits.idleMs) {
     const remedy = "Run `headpond doctor` in that cluster. Leases on the previous version keep it from being freed.";

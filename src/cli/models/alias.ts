@@ -121,6 +121,11 @@ async function rollBack(context: Context, flags: Readonly<Record<string, unknown
   const [rollout] =
     status === undefined ? [] : await watchRollouts(context, path, describeRollbackWait, waits ? undefined : briefMs);
   const isServed = rollout?.rows.some(lacksRollback);
+  const others = rollout === undefined ? [] : await client.rollouts.list({ path: splitAlias(path).series, signal });
+  for (const { path: other, serving, next, rows } of others) {
+    if (other !== path && serving !== undefined && next === undefined && rows[0]?.isRejected === true)
+      output.note(`warning: ${versionLabel(other)} still leads to the rejected ${versionText(other, serving)}`);
+  }
   output.result({ ...alias, ...defined({ rollout }) }, () => {
     for (const line of rollout === undefined ? [] : leftOver(rollout)) output.line(line);
     if (waits && isServed === false) output.line(`rolled back ${versionLabel(path)}`);

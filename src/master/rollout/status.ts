@@ -1,12 +1,19 @@
 /** Formats the verdict on one name as the status that users see, with a row for each cluster. */
 
 import { defined } from "../../base/defined.ts";
-import { type ModelVersion } from "../../base/models/aliases.ts";
+import { type ModelVersion, mainName } from "../../base/models/aliases.ts";
 import { type Judgement } from "../../base/models/engine-counts.ts";
 import { homeOwner } from "../../base/models/policies.ts";
-import { isCounted, type Rejection, type RolloutRow, type RolloutStatus } from "../../base/models/rollouts.ts";
+import {
+  isCounted,
+  type Rejection,
+  type RolloutRow,
+  type RolloutStatus,
+  versionText,
+} from "../../base/models/rollouts.ts";
 import { isRejectedIn } from "../../base/models/version-identity.ts";
 import { baseName, type Path } from "../../base/path.ts";
+import { backticked } from "../../base/shell.ts";
 import { lastGoodOf } from "./commands.ts";
 import { describeExiting } from "./exits.ts";
 import { timeLeftMs, wavesOf } from "./gates.ts";
@@ -15,7 +22,7 @@ import { isUsable } from "./names.ts";
 import { type Plan, planOf } from "./plan.ts";
 import { locate, rollbackTarget } from "./returns.ts";
 import { ownRow, siteRow } from "./rows.ts";
-import { isRestored, isUnnamed, type NameState, ofPolicy, pathOf, rejectedBy } from "./state.ts";
+import { isRestored, isUnnamed, labelOf, type NameState, ofPolicy, pathOf, rejectedBy } from "./state.ts";
 import { storeFindings } from "./store-changes.ts";
 import { markedRow } from "./verdict-teams.ts";
 import { overtakenVersion } from "./version-order.ts";
@@ -64,12 +71,16 @@ export function statusOf(step: Step, names: readonly NameState[], loads: NameLoa
       : undefined;
   const inWaves = isFollowed ? judgementInWaves(state, plan, facts.nowMs) : undefined;
   const exiting = plan?.gates.autoAbort === true ? describeExiting(state, rows) : undefined;
+  const fault =
+    exiting === undefined
+      ? plan && own.isRejected && leftOnRejected(state)
+      : { cause: "engines-exit", reason: exiting };
   return {
     path,
     // A rollout that advances may be the remedy, and its callers wait for it.
     ...(store.defect !== undefined && wait === undefined
       ? { state: "failed", cause: "damaged", reason: store.defect }
-      : unlessFaulty(summaryOf(step, rows, served), exiting, plan && facts.unpolledOf?.(series))),
+      : unlessFaulty(summaryOf(step, rows, served), fault || undefined, plan && facts.unpolledOf?.(series))),
     ...store,
     ...defined({ serving, next: next?.to ?? wait?.to, previous: rollbackTarget(state, isRejected, loads), pausedBy }),
     ...positionOf(state),
@@ -92,6 +103,14 @@ export function statusOf(step: Step, names: readonly NameState[], loads: NameLoa
     rejected,
     rows,
   };
+}
+
+/** A rollback of another name has rejected the served version. `main` leaves it by itself, and a site follows home. */
+function leftOnRejected(state: NameState): Omit<Summary, "state"> | undefined {
+  if (state.serving === undefined || state.name === mainName || state.isFromHome === true) return undefined;
+  const [name, version] = [labelOf(state), versionText(pathOf(state), state.serving)];
+  const remedy = `run ${backticked`headpond rollback ${name}`}, or keep it with ${backticked`headpond alias set ${name} ${version}`}`;
+  return { cause: "serves-rejected", reason: `it still serves the rejected ${version}: ${remedy}` };
 }
 
 /** Home chooses the versions of a site. */
@@ -167,11 +186,11 @@ function summaryOf({ state, wait, ending }: Step, rows: readonly RolloutRow[], s
 /** `unpolled`: a newer version may be waiting in the store. */
 function unlessFaulty(
   summary: Summary,
-  exiting: string | undefined,
+  fault: Omit<Summary, "state"> | undefined,
   unpolled: { readonly directory: Path } | undefined,
 ): Summary {
   if (summary.state !== "complete") return summary;
-  if (exiting !== undefined) return { state: "failed", cause: "engines-exit", reason: exiting };
+  if (fault !== undefined) return { state: "failed", ...fault };
   if (unpolled === undefined) return summary;
   const reason = `new versions cannot be found, because ${unpolled.directory} cannot be listed: see \`headpond why\``;
   return { state: "failed", cause: "unlisted", reason };
