@@ -12,6 +12,11 @@ export function backticked(parts: TemplateStringsArray, ...words: readonly Word[
   return `\`${shell(parts, ...words)}\``;
 }
 
+/** For `fs rm`, which takes a path that does not exist as a pattern. This one matches only `path`. */
+export function literalPattern(path: string): string {
+  return path.replace(/[*?[]/g, "[$&]");
+}
+
 /** Quotes text for a POSIX shell, unless it means the same without quotes. */
 export function shellWord(word: Word): string {
   const text = String(word);

@@ -1,14 +1,16 @@
 /** A command changes only what it names, and exits with 0 only if that has happened. The commands run in this process. */
 
 import assert from "node:assert/strict";
-import { mkdtempDisposableSync } from "node:fs";
+import { mkdirSync, mkdtempDisposableSync, statSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { type TestContext, test } from "node:test";
 import { budgetRefusal } from "../base/egress/budget.ts";
 import { modelLabel } from "../base/models/model-label.ts";
+import { checkRollouts } from "../base/status/rollouts.ts";
 import { connect, HeadpondClient } from "../client/connect.ts";
 import { Rollouts } from "../client/rollouts.ts";
+import { safetensors } from "../testing/fixtures/weight-files.ts";
 import { MemoryCluster } from "../testing/memory/cluster.ts";
 import { Output } from "./core/output.ts";
 import { buildProgram } from "./program.ts";
@@ -92,6 +94,60 @@ test("rm -f removes the other matches of a pattern if one has just vanished", as
   });
   assert.equal((await run("fs rm -r -f /old/* /none/*")).code, 0);
   assert.deepEqual(await Array.fromAsync(client.list("/old")), []);
+});
+
+test("a printed removal is no pattern, also when its path is gone", async (t) => {
+  const { cluster, client, run } = await start(t);
+  using directory = mkdtempDisposableSync(join(tmpdir(), "headpond-publish-"));
+  writeFileSync(join(directory.path, "model.safetensors"), safetensors([100]));
+  for (const name of ["chat1", "chat[1]"]) cluster.put(`/models/acme/${name}/v1/publish.incomplete`, "");
+  const { text } = await run(`publish ${directory.path} /models/acme/chat[1] --dry-run`);
+  const command = /headpond (fs rm .*)/.exec(text)?.[1]?.replaceAll("'", "") ?? assert.fail(text);
+  assert.deepEqual([(await run(command)).code, (await run(command)).code], [0, 3]);
+  await client.stat("/models/acme/chat1/v1");
+});
+
+test("a copy keeps the mode of the file that it replaces, and fails rather than lose one of two sources", async (t) => {
+  const { cluster, run } = await start(t);
+  using directory = mkdtempDisposableSync(join(tmpdir(), "headpond-copy-"));
+  const local = join(directory.path, "config.json");
+  for (const name of ["a", "b"]) cluster.put(`/models/${name}/config.json`, name);
+  writeFileSync(local, "", { mode: 0o600 });
+  assert.equal((await run(`fs cp /models/a/config.json file:${local}`)).code, 0);
+  assert.equal(statSync(local).mode & 0o777, 0o600);
+  assert.equal((await run(`fs cp /models/*/config.json file:${directory.path}`)).code, 2);
+});
+
+test("a copy writes the index after its shards, also if a later source is missing", async (t) => {
+  const { client, run } = await start(t);
+  using directory = mkdtempDisposableSync(join(tmpdir(), "headpond-copy-"));
+  const names = ["model.safetensors.index.json", "shard.safetensors"];
+  mkdirSync(join(directory.path, "v1"));
+  for (const name of names) writeFileSync(join(directory.path, "v1", name), "{}");
+  await client.mkdir(chat, { recursive: true });
+  const write = t.mock.method(HeadpondClient.prototype, "write");
+  assert.equal((await run(`fs cp -r file:${directory.path}/v1 file:${directory.path}/none ${chat}`)).code, 3);
+  assert.deepEqual(
+    write.mock.calls.map((call) => call.arguments[0]),
+    names.toReversed().map((name) => `${chat}/v1/${name}`),
+  );
+});
+
+test("an alias that stays on the version which another name has rejected is not complete", async (t) => {
+  const { cluster, client, run } = await start(t);
+  using directory = mkdtempDisposableSync(join(tmpdir(), "headpond-publish-"));
+  await run("policy set chat --match acme/chat --to all --keep 2 --alias prod");
+  for (const size of [100, 200]) {
+    writeFileSync(join(directory.path, "model.safetensors"), safetensors([size]));
+    assert.equal((await run(`publish ${directory.path} acme/chat --wait`)).code, 0);
+  }
+  const problems = async () =>
+    checkRollouts({ rollouts: await client.rollouts.list() }).filter(({ state }) => state === "problem");
+  assert.match((await run("rollback acme/chat@main")).text, /acme\/chat@prod still leads to the rejected v2/);
+  assert.equal((await client.rollouts.list({ path: `${chat}@prod` }))[0]?.state, "failed");
+  const remedy = /`headpond (rollback [^`]*)`/.exec((await problems())[0]?.message ?? "")?.[1];
+  assert.equal((await run(remedy ?? assert.fail())).code, 0);
+  await cluster.until("nothing is wrong", async () => (await problems()).length === 0);
 });
 
 test("revoke names the grants that still give access", async (t) => {

@@ -68,6 +68,8 @@ class Copy {
   #bytes = 0;
   #bytesTotal: number | undefined;
   readonly #leftOut: string[] = [];
+  /** The source of each planned file. */
+  readonly #sources = new Map<string, string>();
 
   constructor(context: Context, options: { readonly recursive: boolean; readonly exclusive: boolean }) {
     this.#context = context;
@@ -80,13 +82,13 @@ class Copy {
   async run(sources: readonly Location[], to: Location): Promise<void> {
     const steps: Step[] = [];
     try {
-      for (const source of sources) for await (const step of this.#plan(source, to)) steps.push(step);
-      // Readers and archives must not see a marker or an index before its shards.
-      steps.sort((a, b) => (a.rank ?? 0) - (b.rank ?? 0));
+      for (const source of sources) for (const step of await Array.fromAsync(this.#plan(source, to))) steps.push(step);
     } catch (error) {
       // As with `cp`, the sources before a missing one are still copied.
-      steps.push({ sizeBytes: 0, run: () => Promise.reject(error as Error) });
+      steps.push({ sizeBytes: 0, rank: Infinity, run: () => Promise.reject(error as Error) });
     }
+    // Readers and archives must not see a marker or an index before its shards.
+    steps.sort((a, b) => (a.rank ?? 0) - (b.rank ?? 0));
     const isTotalKnown = steps.every(({ sizeBytes }) => sizeBytes !== undefined);
     this.#bytesTotal = isTotalKnown ? steps.reduce((total, { sizeBytes = 0 }) => total + sizeBytes, 0) : undefined;
     this.#beganMs = this.#context.clock.monotonicMs();
@@ -135,6 +137,7 @@ class Copy {
     if (status.kind === "directory") this.#needRecursive(from);
     for await (const { path, kind, sizeBytes, linkTarget } of this.#tree(status)) {
       const local = path === status.path ? target : join(target, relativePath(path, status.path));
+      if (kind !== "directory") this.#claim(local, path);
       if (kind === "directory") yield { sizeBytes: 0, run: () => mkdir(local, { recursive: true }) };
       else if (linkTarget !== undefined) yield { sizeBytes, run: () => this.#downloadLink(target, linkTarget, local) };
       else yield { sizeBytes, run: () => this.#downloadVerified(path, local) };
@@ -182,8 +185,11 @@ class Copy {
     await mkdir(dirname(to), { recursive: true });
     if (this.#options.exclusive && existsSync(to)) throw new HeadpondError("already-exists", `${to} exists`);
     const temporary = `${to}.headpond-${process.pid}.tmp`;
-    const handle = await open(temporary, "w");
+    const replaced = await stat(to).catch(() => undefined);
+    const handle = await open(temporary, "w", replaced && 0o600);
     try {
+      // Some file systems have no modes.
+      if (replaced !== undefined) await handle.chmod(replaced.mode & 0o777).catch(() => {});
       // Unlike `write`, `appendFile` never writes only part of a chunk without an error, e.g. on a full disk.
       const chunks = (signal: AbortSignal): AsyncIterable<Uint8Array> =>
         this.#counted(file.stream(downloadOptions(this.#context, signal)));
@@ -217,6 +223,7 @@ class Copy {
     });
     const target = await this.#destination(to, from.split("/").at(-1) ?? "");
     if (!local.isDirectory()) {
+      this.#claim(target, from);
       yield {
         sizeBytes: local.size,
         rank: markerRank(baseName(target)),
@@ -231,6 +238,7 @@ class Copy {
       if (entry.kind === "directory") yield this.#makeDirectory(remote);
       else if (entry.kind === "left-out") this.#leftOut.push(`${entry.path}: ${entry.why}`);
       else {
+        this.#claim(remote, entry.path);
         // The file may have changed since it was listed.
         const run = async (): Promise<void> => this.#uploadFile(entry.path, remote, (await stat(entry.path)).size);
         yield { sizeBytes: entry.sizeBytes, rank: markerRank(baseName(remote)), run };
@@ -263,6 +271,7 @@ class Copy {
     }
     for await (const { path, kind, sizeBytes, linkTarget } of this.#tree(status)) {
       const copy = path === status.path ? target : parsePath(`${target}/${relativePath(path, status.path)}`);
+      if (kind !== "directory") this.#claim(copy, path);
       if (kind === "directory") yield this.#makeDirectory(copy);
       else if (linkTarget !== undefined) yield { sizeBytes, run: () => this.#copyLink(linkTarget, copy) };
       else yield { sizeBytes, rank: markerRank(baseName(copy)), run: () => this.#copyFile(path, copy) };
@@ -329,6 +338,15 @@ class Copy {
         signal,
       });
     });
+  }
+
+  #claim(target: string, source: string): void {
+    const first = this.#sources.getOrInsert(target, source);
+    if (first !== source)
+      throw new HeadpondError(
+        "invalid",
+        `${source} would replace the copy of ${first} at ${target}: copy it elsewhere`,
+      );
   }
 
   #needRecursive(path: string): void {

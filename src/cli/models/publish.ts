@@ -7,7 +7,7 @@ import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { modelLabel } from "../../base/models/model-label.ts";
 import { describeSelection } from "../../base/models/selection.ts";
 import { withoutTrainingState } from "../../base/models/training-state.ts";
-import { shell } from "../../base/shell.ts";
+import { literalPattern, shell } from "../../base/shell.ts";
 import { formatBytes, formatCount } from "../../base/units.ts";
 import type { ManifestOptions } from "../../client/models/local-version.ts";
 import type { PublishedModel, PublishPlan } from "../../client/models/publish.ts";
@@ -103,7 +103,7 @@ function explain(
   }
   for (const other of unfinished) {
     output.note(
-      `${modelLabel(other)} is an unfinished upload of other files. Unless it is still running, remove it: ${shell`headpond fs rm -r ${other}`}`,
+      `${modelLabel(other)} is an unfinished upload of other files. Unless it is still running, remove it: ${shell`headpond fs rm -r ${literalPattern(other)}`}`,
     );
   }
   if (action === "resume")

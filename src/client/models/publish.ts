@@ -18,7 +18,7 @@ import {
   versionOrder,
 } from "../../base/models/version-names.ts";
 import { baseName, joinPath, type Path } from "../../base/path.ts";
-import { shell } from "../../base/shell.ts";
+import { literalPattern, shell } from "../../base/shell.ts";
 import type { Clock } from "../../io/clock.ts";
 import { isSourceChanged } from "../../io/disk/source-file.ts";
 import { encodeManifest, type ManifestFile } from "../../io/hash/version-manifest.ts";
@@ -247,7 +247,7 @@ async function namedVersion(publisher: Publisher, path: Path): Promise<Choice> {
   const remedy =
     marker === undefined
       ? `a published version never changes, so choose another name${advice}`
-      : `an upload of other files is running or was cut off. In that case remove it: ${shell`headpond fs rm -r ${path}`}`;
+      : `an upload of other files is running or was cut off. In that case remove it: ${shell`headpond fs rm -r ${literalPattern(path)}`}`;
   throw new HeadpondError("already-exists", `${path} exists: ${remedy}`);
 }
 

@@ -16,7 +16,7 @@ import {
   versionOrder,
 } from "../../base/models/version-names.ts";
 import { baseName, joinPath, type Path, parsePath } from "../../base/path.ts";
-import { backticked } from "../../base/shell.ts";
+import { backticked, literalPattern } from "../../base/shell.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Metrics } from "../../io/metrics.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
@@ -128,7 +128,7 @@ export class Pruning {
         if (intentId !== undefined) await leadership.intents.settle(intentId, context.remainingMs());
       } catch (error) {
         if (!isHeadpondError(error) || error.retryable || error.outcome !== "none") throw error;
-        const message = `${error.message}; it may be partly deleted: once the store allows it, prune again or run ${backticked`headpond fs rm -r ${path}`}`;
+        const message = `${error.message}; it may be partly deleted: once the store allows it, prune again or run ${backticked`headpond fs rm -r ${literalPattern(path)}`}`;
         throw errorFromDocument({ ...error.toJSON(), message });
       }
       this.deletedCount++;
