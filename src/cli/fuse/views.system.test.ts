@@ -5,6 +5,7 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { MiB } from "../../base/units.ts";
 import type { MountStatus } from "../../gateway/fuse/messages.ts";
+import { prefetchLimits } from "../../gateway/fuse/prefetcher.ts";
 import { whyNoFuse } from "../../testing/fuse/mount-namespace.ts";
 import { MountStage, until } from "../../testing/fuse/mount-stage.ts";
 import { startFakeHub } from "../../testing/hub/fake-hub.ts";
@@ -83,7 +84,10 @@ test("what a mount shows, and to whom", options, async (t) => {
       },
     );
 
-    await t.test("a revision on the Hub is mounted and loaded", step, async () => {
+    await t.test("a revision on the Hub is mounted and loaded, but a data set is not loaded", step, async () => {
+      hub.addCommit("org/rows", { "train.parquet": "rows", "means.safetensors": "means" }, { kind: "dataset" });
+      for (let i = 0; i <= prefetchLimits.separateWeightsMax; i++) stage.putFile(`acme/latents/${i}.pt`, 10);
+      for (const source of ["hf://datasets/org/rows", "/models/acme/latents"]) await stage.mount(source);
       const weights = Buffer.alloc(9 * MiB, "v1");
       const commit = hub.addCommit("org/name", { "config.json": "{}", "model.safetensors": weights });
       hub.addTag("org/name", "v1", commit);
@@ -91,6 +95,8 @@ test("what a mount shows, and to whom", options, async (t) => {
       const { directory } = await stage.mount("hf://org/name@v1");
       assert.equal(await reader.call("read", join(directory, "model.safetensors")), sha256(weights));
       await until("its load is listed", async () => (await client.jobs()).some(({ path }) => path.includes(commit)));
+      const paths = (await client.jobs()).map(({ path }) => path);
+      assert.doesNotMatch(paths.join(), /rows|latents/);
     });
 
     await t.test("a tree shows the Hub's models that the cluster knows, unless the name is taken", step, async () => {

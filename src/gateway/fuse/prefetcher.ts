@@ -9,6 +9,7 @@ import { BoundedMap } from "../../base/bounded-map.ts";
 import { toHeadpondError } from "../../base/errors.ts";
 import { contentKeyOf, type FileDescriptor } from "../../base/file.ts";
 import { type FileVersionId, fileVersionId, type WorkerId } from "../../base/ids.ts";
+import { repositoryOfDirectory, snapshotOf } from "../../base/models/hub-layout.ts";
 import { isWeightsName } from "../../base/models/model-files.ts";
 import { selectFiles } from "../../base/models/selection.ts";
 import { KeyedMutex } from "../../base/mutex.ts";
@@ -92,6 +93,7 @@ export class Prefetcher {
     this.#run(path, async () => {
       const selection = { weights: "auto" };
       const names = files.map((each) => each.path);
+      if (isOfOtherKind(path) || isDataSet(names) || !names.some(isWeightsName)) return;
       const chosen = new Set(selectFiles(names, selection));
       // Only the first read tells which quantization the engine wants.
       if (names.some((name) => /\.gguf$/i.test(name) && !chosen.has(name))) return;
@@ -193,6 +195,12 @@ export class Prefetcher {
   #isCached(ids: Model["ids"]): boolean {
     return ids.every((id) => id !== undefined && this.#parts.holds?.isFull(id) === true);
   }
+}
+
+/** Whether the path is in a repository of the Hub that is not a model, such as a dataset. */
+function isOfOtherKind(path: Path): boolean {
+  const directory = snapshotOf(path)?.repository.split("/").at(-1);
+  return (repositoryOfDirectory(directory ?? "")?.kind ?? "model") !== "model";
 }
 
 function isDataSet(names: readonly string[]): boolean {
