@@ -29,13 +29,14 @@ export function findProgram(name: string): string {
 }
 
 /**
- * Runs a `headpond` command against the same cluster, in a session of its own so that Ctrl-C does not reach it. It gets
- * `descriptors` as its descriptors 3 and up.
+ * Runs a `headpond` command against the same cluster, in a session of its own if `detached`, so that Ctrl-C does not
+ * reach it. It gets `descriptors` as its descriptors 3 and up.
  */
 export function startHelper(
   { flags }: Context,
   command: readonly string[],
   descriptors: readonly (number | "pipe")[] = [],
+  detached = true,
 ): ChildProcess {
   const words = [...command];
   for (const name of ["masters", "clusters", "cluster", "config"] as const) {
@@ -46,7 +47,7 @@ export function startHelper(
   const program = process.argv[1] as string;
   // Send its output to the engine's log.
   const output = openErrorOutput();
-  const options = { detached: true, stdio: ["ignore", output, output, ...descriptors] satisfies StdioOptions };
+  const options = { detached, stdio: ["ignore", output, output, ...descriptors] satisfies StdioOptions };
   const helper = spawn(process.execPath, [...process.execArgv, program, ...words], options);
   helper.unref();
   return helper;

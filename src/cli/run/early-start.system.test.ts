@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { randomBytes } from "node:crypto";
-import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
+import { mkdirSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import { type ErrorCode, errorTable } from "../../base/errors.ts";
@@ -51,7 +51,8 @@ for (const version of ["2.10.0", "1.33.0"] as const) {
       const start = (name: string) => {
         const words = ["run", name, "--no-artifacts", "--dir", at("engines"), "--", at("bin/vllm"), "serve", name];
         const environment = { ...cluster.security?.environment, HEADPOND_MASTERS: cluster.masterAddress, HOME: at("") };
-        const run = new ServerProcess("engine", process.execPath, [headpondBin, ...words], environment);
+        // It leads a process group, as a shell's job does.
+        const run = new ServerProcess("engine", "setsid", [process.execPath, headpondBin, ...words], environment);
         const prints = (text: string) =>
           until(`it prints ${text}`, () => run.log.includes(text) || (run.hasExited && assert.fail(run.log)));
         const exitCode = async () => (await until("it exits", () => run.hasExited)) && run.child.exitCode;
@@ -95,6 +96,8 @@ for (const version of ["2.10.0", "1.33.0"] as const) {
           await started.resume();
           assert.deepEqual(await leased(), ["/models/acme/a"]);
           assert.equal(found("-size", "+100k"), "");
+          // The helper has left the group, and cleans up.
+          process.kill(-started.run.pid, "SIGKILL");
         }
         await until("the lease ends", async () => (await leased()).length === 0);
         await until("the small copies are removed", () => found("-name", "config.json") === "");
@@ -115,6 +118,16 @@ for (const version of ["2.10.0", "1.33.0"] as const) {
         process.kill(Number(readFileSync(`/proc/${pid}/task/${pid}/children`, "utf8")), "SIGKILL");
         assert.equal(await started.exitCode(), 3);
         assert.match(started.run.log, /^shards 0$/m);
+      });
+
+      await t.test("one Ctrl-C ends it, although its threads wait for the locks", async () => {
+        await using started = await startHeld("acme/d");
+        const tasks = `/proc/${started.run.pid}/task`;
+        await until("it has a thread for each shard", () => readdirSync(tasks).length > shards.length);
+        process.kill(-started.run.pid, "SIGINT");
+        await started.exitCode();
+        await until("the helper names the cause", () => started.run.log.includes("no weights: interrupted"));
+        assert.doesNotMatch(started.run.log, /^shards [1-3]/m);
       });
 
       await t.test("a missing model and one that does not fit are refused before it starts", async () => {

@@ -59,7 +59,9 @@ export async function startLeaseHolder(context: Context, directory: string, part
       helperCommand,
       ...(parts.load === undefined || timeout === undefined ? [] : ["--timeout", timeout]),
     ];
-    const helper = startHelper(context, command, socket === undefined ? [file] : [file, socket]);
+    // During a load, Ctrl-C must reach the helper (model-arrival.ts).
+    const isDetached = parts.load === undefined;
+    const helper = startHelper(context, command, socket === undefined ? [file] : [file, socket], isDetached);
     closeSync(file);
     if (listener === undefined) return undefined;
     const port = listener.isSocket

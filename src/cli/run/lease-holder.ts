@@ -19,7 +19,7 @@ const pollMs = 200;
 const retryMs = 5000;
 const requestTimeoutMs = 10_000;
 
-export function addLeaseHolder({ program }: Commands): void {
+export function addLeaseHolder({ program, signal: interrupted }: Commands): void {
   const command = new Leaf(helperCommand)
     .copyInheritedSettings(program)
     .description("Renew the leases of headpond run");
@@ -30,6 +30,8 @@ export function addLeaseHolder({ program }: Commands): void {
     const { enginePid, runVariable, leases, mirror, listener, load, watched } = readHandover();
     // The engine is logging to the same pipes.
     makePipesBlocking();
+    // Ctrl-C also ends their reader, such as `tee`.
+    process.stderr.on("error", () => {});
     const exit = new AbortController();
     const held = leases.map((lease) => hold(context, lease, () => !exit.signal.aborted));
     const engine = new EngineProcesses(runVariable, enginePid);
@@ -45,6 +47,7 @@ export function addLeaseHolder({ program }: Commands): void {
         startMirror,
         killEngine,
         exited: exit.signal,
+        interrupted,
       });
     const reporting = watched && reportStart(context, watched, exit.signal);
     await untilExited(context, engine);

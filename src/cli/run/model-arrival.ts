@@ -4,6 +4,9 @@
  *
  * vLLM reads the headers of the weights by range, without a lock, and if that fails it guesses what they say, such as the
  * data type. So the engine gets its configuration only when the mirror has those headers in memory.
+ *
+ * Python does not exit while its threads wait for a lock. So the helper stays in the engine's process group until the
+ * load has ended, and gives up when it is interrupted.
  */
 
 import { randomUUID } from "node:crypto";
@@ -15,6 +18,7 @@ import type { JobStatus } from "../../base/jobs.ts";
 import { formatBytes, formatDuration } from "../../base/units.ts";
 import { requireLoaded } from "../../client/models/acquire.ts";
 import { refuseRolledBack } from "../../client/models/rolled-back.ts";
+import { within } from "../../client/within.ts";
 import { requireLinux } from "../../io/fuse/linux.ts";
 import { Context } from "../core/context.ts";
 import { holderHere, waitOptions } from "../core/model-directory.ts";
@@ -33,6 +37,8 @@ type Parts = {
   readonly killEngine: () => void;
   /** Fires when the engine has exited. */
   readonly exited: AbortSignal;
+  /** Fires on the helper's SIGINT or SIGTERM. */
+  readonly interrupted: AbortSignal;
 };
 
 /** What a Hub client requests first. It asks again if the header is longer, up to its limit. */
@@ -45,7 +51,8 @@ const failureGraceMs = 20_000;
 const releaseTimeoutMs = 10_000;
 
 /** Resolves when the engine has exited, and the lease is released. Never rejects. */
-export async function provideArriving(base: Context, { load, plan, startMirror, killEngine, exited }: Parts) {
+export async function provideArriving(base: Context, parts: Parts) {
+  const { load, plan, startMirror, killEngine, exited, interrupted } = parts;
   const context = new Context(base.flags, exited);
   const copies = join(dirname(plan.cache.path), "copies");
   const key = randomUUID();
@@ -69,13 +76,17 @@ export async function provideArriving(base: Context, { load, plan, startMirror, 
         if (!isOver) locks.provide("small", directory);
       })
       .catch(() => {});
-    const directory = await leaseLoaded(context, load, plan, key)
+    const leasing = leaseLoaded(context, parts, key);
+    const directory = await within(leasing, context.clock, { signal: interrupted }, "the load")
       .catch((error: unknown) => {
         // Before the locks are released, or the clients would download the files themselves.
         mirror?.refuse(`headpond: ${toHeadpondError(error).message}`);
         throw error;
       })
-      .finally(() => (isOver = true));
+      .finally(() => {
+        isOver = true;
+        linux.startSession();
+      });
     mirror?.provide(directory);
     locks.provide("small", directory);
     locks.provide("weights", directory);
@@ -110,13 +121,13 @@ async function readHeads(context: Context, { listing }: HandedLoad, mirror: RunM
 }
 
 /** Returns the directory. The context's client renews the lease. */
-async function leaseLoaded(context: Context, load: HandedLoad, { worker, holder }: MirrorPlan, key: string) {
+async function leaseLoaded(context: Context, { load, plan: { worker, holder }, interrupted }: Parts, key: string) {
   const { job, model, alias, listing, selection, start } = load;
   const { clock, output } = context;
   let shownMs = clock.monotonicMs();
   // A progress bar would garble the engine's log.
   const show = ({ bytesDone, bytesTotal, etaSeconds }: JobStatus): void => {
-    if (clock.monotonicMs() - shownMs < progressMs) return;
+    if (interrupted.aborted || clock.monotonicMs() - shownMs < progressMs) return;
     shownMs = clock.monotonicMs();
     const eta = etaSeconds === undefined ? "" : `, ETA ${formatDuration(etaSeconds * 1000)}`;
     output.note(`headpond: loading ${model.name}: ${formatBytes(bytesDone)} of ${formatBytes(bytesTotal)}${eta}`);

@@ -27,6 +27,8 @@ export type Linux = {
   createMemoryFile(name: string): number;
   /** An exclusive flock(2) that does not wait. */
   tryLock(descriptor: number): number;
+  /** setsid(2). */
+  startSession(): number;
   /** Maps the file shared. The memory must not be touched after `unmap`. */
   map(descriptor: number, lengthBytes: number): { readonly memory: ArrayBuffer; unmap(): void } | number;
   punch(descriptor: number, position: number, lengthBytes: number): number;
@@ -153,6 +155,7 @@ function bind(library: CLibrary): Linux {
     createMemoryFile: (name) => memfd(name, 1),
     // LOCK_EX | LOCK_NB.
     tryLock: (descriptor) => flock(descriptor, 2 | 4),
+    startSession: call("int setsid()"),
     map: (descriptor, lengthBytes) => {
       // PROT_READ | PROT_WRITE, MAP_SHARED.
       const address = mmap(0, lengthBytes, 3, 1, descriptor, 0);
