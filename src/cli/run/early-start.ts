@@ -14,10 +14,12 @@ import type { LoadJob, ResolvedModel } from "../../client/connect.ts";
 import { movingAlias } from "../../client/models/name-paths.ts";
 import { loadLinux } from "../../io/fuse/linux.ts";
 import type { AskedStart } from "../../rpc/worker-service.ts";
+import { enginesDirectory } from "../artifacts/compile-caches.ts";
 import type { Environment } from "../artifacts/engine-process.ts";
 import type { Context } from "../core/context.ts";
 import { directoryPlaceholder, enginePackageOf, optionValue } from "./engine-command.ts";
 import { hubModeOf } from "./engine-environment.ts";
+import { canLockIn } from "./loading-links.ts";
 
 /** A load that `run` has begun, and whose files the helper leases. */
 export type HandedLoad = {
@@ -44,8 +46,10 @@ export function waitsForWeights(
 ): boolean {
   if (!servers.test(commandOf(argv)) || hubModeOf(environment) === "offline") return false;
   // Separate API servers of vLLM give up after ten minutes. Data parallelism and the Rust frontend imply them.
+  // The nodes of one engine wait only minutes for each other's weights, and their loads can differ by more.
   const counts = [
     ["--api-server-count", "-asc"],
+    ["--nnodes"],
     enginePackageOf(argv) === "vllm" ? ["--data-parallel-size", "-dp"] : [],
   ];
   return (
@@ -89,6 +93,7 @@ export async function handOver(
     loadLinux(),
   ]);
   if (listed === undefined || linux === undefined || (source !== "hub" && listed.commit !== version)) return undefined;
+  if (!(await canLockIn(linux, enginesDirectory(context.flags)))) return undefined;
   const paths = listed.files.map(({ path }) => path);
   const selected = new Set(selectFiles(paths, selection ?? resolved.selection ?? {}));
   return {

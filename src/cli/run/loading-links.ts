@@ -11,8 +11,9 @@
  * stage is linked, so all weights appear in one step, even if the helper is killed.
  */
 
+import { randomUUID } from "node:crypto";
 import { closeSync, mkdirSync, openSync, renameSync, symlinkSync } from "node:fs";
-import { mkdir, symlink } from "node:fs/promises";
+import { mkdir, open, rm, symlink } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { errnoOf } from "../../base/errors.ts";
 import { directoryOfRepository, snapshotPath } from "../../base/models/hub-layout.ts";
@@ -46,6 +47,20 @@ export async function linkAhead(cache: string, model: NamedRepository): Promise<
         if (errnoOf(error) !== "EEXIST") throw error;
       });
     }
+  }
+}
+
+/** Without flock(2), as on some Lustre and NFS mounts, a client copies the weights, or waits for the lock file to vanish. */
+export async function canLockIn(linux: Pick<Linux, "tryLock">, directory: string): Promise<boolean> {
+  const path = join(directory, `.new-${randomUUID()}`);
+  try {
+    await mkdir(directory, { recursive: true });
+    await using file = await open(path, "wx");
+    return linux.tryLock(file.fd) === 0;
+  } catch {
+    return false;
+  } finally {
+    await rm(path, { force: true }).catch(() => {});
   }
 }
 
