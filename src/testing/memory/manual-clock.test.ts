@@ -54,3 +54,12 @@ test("time never runs backwards when two callers advance it at once", async () =
   await slow;
   assert.equal(clock.monotonicMs(), 2000);
 });
+
+test("time has passed when a timer fires, however short its delay", () => {
+  const clock = new ManualClock();
+  clock.advanceSync(1e6);
+  let firedMs = 0;
+  clock.timer(1e-12, () => (firedMs = clock.monotonicMs()));
+  clock.advanceSync(1);
+  assert.ok(firedMs > 1e6);
+});

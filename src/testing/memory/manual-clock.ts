@@ -6,6 +6,9 @@ import { type Clock, sleepBy, type Timer } from "../../io/clock.ts";
 
 type Entry = { readonly dueMs: number; readonly callback: () => void };
 
+/** A shorter delay could be lost in rounding, and code that waits for the rest of a period would then never see its end. */
+const tickMs = 1e-3;
+
 export class ManualClock implements Clock {
   #wallMs: number;
   #monotonicMs = 0;
@@ -25,7 +28,7 @@ export class ManualClock implements Clock {
   }
 
   timer(durationMs: number, callback: () => void): Timer {
-    const entry: Entry = { dueMs: this.#monotonicMs + Math.max(0, durationMs), callback };
+    const entry: Entry = { dueMs: this.#monotonicMs + (durationMs > 0 ? Math.max(tickMs, durationMs) : 0), callback };
     this.#entries.add(entry);
     return { clear: () => void this.#entries.delete(entry) };
   }
