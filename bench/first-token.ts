@@ -45,7 +45,7 @@ export const firstToken: Benchmark = {
   description: "time to a real engine's first token on a cold node, vs. a warm one, s5cmd and the Run:ai streamer",
   isAlwaysSlow: true,
   repeatsItself: true,
-  options: { systems: { type: "string", usage: "--systems REGEXP" } },
+  options: { skip: { type: "string", usage: "--skip WORDS_OF_SYSTEMS" } },
   run: (context) => withDirectory((directory) => run(context, directory)),
 };
 
@@ -65,7 +65,7 @@ const warm = "files on the host";
 /** What the link needs, and then what a warm engine needs from its first read of a weight. */
 const bound = "the link, then the weights";
 const volumes = {
-  "headpond, volume": {},
+  "headpond, eager volume": {},
   "headpond, volume without waiting": { wait: "false" },
   "headpond, lazy volume": { mode: "lazy" },
 };
@@ -118,14 +118,14 @@ async function run(context: BenchmarkContext, directory: string): Promise<void> 
 
 async function inRounds<Times>(context: BenchmarkContext, metric: string, bytes: number, all: Systems<Times>) {
   const { size, runs, options, note } = context;
-  const wanted = new RegExp(String(options?.["systems"] ?? ""));
-  const systems = Object.entries(all).filter(([system]) => wanted.test(system));
+  const skipped = options?.["skip"]?.toString().split(",") ?? [];
+  const systems = Object.entries(all).filter(([system]) => !skipped.some((word) => system.includes(word)));
   const times = new Map(systems.map(([system]) => [system, [] as Times[]]));
   for (let round = 0; round < (runs ?? bySize(size, { full: 3, quick: 1, smoke: 1 })); round++) {
     for (const [system, start] of inTurn(systems, round)) {
       await touchMemory(bytes + 768 * MiB);
       const taken = await withDirectory(start);
-      note(`${metric}, ${system}: ${JSON.stringify(taken, (_, value) => value.toFixed?.(1) ?? value)}`);
+      note(`${metric}, ${system}: ${JSON.stringify(taken).replace(/(?<=\.\d)\d+/g, "")}`);
       times.get(system)?.push(taken);
     }
   }

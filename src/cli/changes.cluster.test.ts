@@ -87,10 +87,10 @@ test("persist fails on every interface if files at or below its path have no arc
 test("rm -f removes the other matches of a pattern if one has just vanished", async (t) => {
   const { client, run } = await start(t);
   for (const name of ["a", "b"]) await client.mkdir(`/old/${name}`, { recursive: true });
-  const { remove } = HeadpondClient.prototype;
-  t.mock.method(HeadpondClient.prototype, "remove", async function (this: HeadpondClient, path: string) {
-    if (path === "/old/a") await remove.call(this, path);
-    return remove.call(this, path);
+  const remove = client.remove.bind(client);
+  t.mock.method(HeadpondClient.prototype, "remove", async (path: string) => {
+    if (path === "/old/a") await remove(path);
+    return remove(path);
   });
   assert.equal((await run("fs rm -r -f /old/* /none/*")).code, 0);
   assert.deepEqual(await Array.fromAsync(client.list("/old")), []);

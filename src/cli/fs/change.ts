@@ -57,7 +57,7 @@ function addNames({ fs, signal }: Commands): void {
       for (const word of words) {
         for (const path of (await namedPaths(context.client(), [word], signal).catch(optional)) ?? []) {
           const removing = context.client().remove(path, { recursive, signal });
-          await removing.then(() => done(context, { removed: path }, `removed ${path}`), optional);
+          if (await removing.then(() => true, optional)) done(context, { removed: path }, `removed ${path}`);
         }
       }
     });

@@ -121,7 +121,7 @@ for (const mount of ["/models", "/m"]) {
         await eventually("it is named", async () => (await findings()).length > 0);
         await failOver();
         await eventually("it is still named", async () => (await findings()).length > 0);
-        const [{ code, state, message = "" } = {}] = await findings();
+        const { code, state, message } = (await findings())[0] ?? assert.fail();
         assert.deepEqual([code, state], ["version-ignored", "warning"]);
         assert.match(message, /^checkpoint-100 was written after checkpoint-7\d\d, but is not rolled out/);
         assert.match(await (await fetch(`${test.http}/rollouts`)).text(), /checkpoint-100 was written after/);
