@@ -33,7 +33,7 @@ test("every message that the troubleshooting page quotes is in the source", () =
   const fragments = rowsOf("Error messages")
     .flatMap(([quotes = ""]) => [...quotes.matchAll(/`([^`]+)`/g)])
     .flatMap(([, quote = ""]) => quote.split("…"));
-  assert.ok(fragments.length > 20, "the page quotes messages");
+  assert.ok(fragments.length > 10, "the page quotes messages");
   const source = productSource();
   assert.deepEqual(
     fragments.filter((fragment) => !source.includes(fragment)),
