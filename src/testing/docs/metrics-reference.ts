@@ -1,8 +1,11 @@
 /**
  * Generates the metrics reference by running each component's own registration code against a recording registry.
  * No metric is ever read, so the components get inert dependencies.
+ * It describes the metrics that operators watch, and only names the others, whose descriptions `/metrics` serves.
  */
 
+import { globSync, readFileSync } from "node:fs";
+import { join } from "node:path";
 import { FuseMetrics } from "../../gateway/fuse/metrics.ts";
 import { gatewayMetrics } from "../../gateway/measured.ts";
 import { Metrics } from "../../io/metrics.ts";
@@ -44,6 +47,15 @@ import { addWorkerGauges, addWorkerInfo, WorkerMetrics } from "../../worker/metr
 import { addStateGauges } from "../../worker/state-gauges.ts";
 import { addWaitingReaderMetrics } from "../../worker/waits/waiting-readers.ts";
 import { code, table } from "./markdown.ts";
+import { root } from "./sources.ts";
+
+/** A metric that one of these files names is watched. */
+const watchers = [
+  "deploy/helm/headpond/monitoring/alerts.yaml",
+  "deploy/helm/headpond/monitoring/dashboards/*.json",
+  "docs/operations/monitoring.md",
+  "docs/operations/troubleshooting.md",
+];
 
 /** Components by section title. A metric appears in the first section that registers it. */
 const sections: Readonly<Record<string, (metrics: Metrics) => unknown[]>> = {
@@ -99,11 +111,12 @@ const sections: Readonly<Record<string, (metrics: Metrics) => unknown[]>> = {
 
 export async function metricsReference(): Promise<string> {
   const recorder = new RecordingMetrics();
+  const watched = watchedMetrics();
   const parts = Object.entries(sections).flatMap(([title, register]) => {
     const known = recorder.rows.size;
     register(recorder);
     const rows = [...recorder.rows.values()].slice(known).toSorted(byName);
-    return [`## ${title}`, table(["Metric", "Type", "Labels", "Description"], rows)];
+    return [`## ${title}`, ...describe(rows, watched)];
   });
   const exposition = await makeMetrics(inert()).text();
   const processRows = [...exposition.matchAll(/^# HELP (\S+) (.*)\n# TYPE \S+ (\S+)$/gm)]
@@ -115,6 +128,23 @@ export async function metricsReference(): Promise<string> {
     "Masters and workers both report these, and the default metrics of prom-client for CPU time, memory, descriptors, garbage collection and event loop lag. Those are named `headpond_process_*` and `headpond_nodejs_*`, and the first also `process_*`.",
     table(["Metric", "Type", "Description"], processRows.toSorted(byName)),
   ].join("\n\n");
+}
+
+/** The names as table cells. A query names a histogram with a suffix. */
+function watchedMetrics(): Set<string> {
+  const text = globSync(watchers, { cwd: root })
+    .map((path) => readFileSync(join(root, path), "utf8"))
+    .join("\n");
+  const names = text.match(/headpond_\w+/g) ?? [];
+  return new Set(names.flatMap((name) => [code(name), code(name.replace(/_(bucket|count|sum)$/, ""))]));
+}
+
+function describe(rows: readonly string[][], watched: ReadonlySet<string>): string[] {
+  const described = rows.filter(([name = ""]) => watched.has(name));
+  const others = rows.filter((row) => !described.includes(row)).map(([name]) => name);
+  if (described.length === 0) return [`${others.join(", ")}.`];
+  const descriptions = table(["Metric", "Type", "Labels", "Description"], described);
+  return others.length === 0 ? [descriptions] : [descriptions, `Others: ${others.join(", ")}.`];
 }
 
 function byName([a = ""]: readonly string[], [b = ""]: readonly string[]): number {
