@@ -47,7 +47,11 @@ export async function actionPage(visit: Visit, formToken: string, failure?: Head
     : undefined;
   const error = failure ?? (described instanceof HeadpondError ? described : undefined);
   const ready = described instanceof HeadpondError ? undefined : described;
-  const hidden = Object.entries({ ...given, ...ready?.bound, formToken, requestId: crypto.randomUUID() })
+  const hidden = Object.entries({
+    ...given,
+    ...(ready && { ...ready.bound, requestId: crypto.randomUUID() }),
+    formToken,
+  })
     .filter(([name]) => fields.every((field) => field.name !== name))
     .map(([name, value]) => html`<input type="hidden" name="${name}" value="${value}">`);
   // Preview comes first, so Enter in a field confirms nothing.
