@@ -5,7 +5,7 @@ import { measuredRow, medianOf } from "./benchmark-tables.ts";
 
 /** The label, benchmark, metric and reference of each pair of bars. */
 const starts = [
-  ["First token, cold node\ntransformers, load of 10 s", "first-token", "transformers_equal", "s5cmd"],
+  ["First token, cold node\ntransformers, 269 MB, slow link", "first-token", "transformers_equal", "s5cmd"],
   ["One cold node\n2 GiB by HTTPS", "start", "files_https", "s5cmd"],
   ["Eight cold nodes\n96 MiB, bucket of 20 MB/s", "start", "eight_nodes", "s5cmd"],
   ["A second start on a node\n2 GiB", "start", "files_https_second_pod", "s5cmd"],
