@@ -96,9 +96,7 @@ async function run(context: BenchmarkContext, directory: string): Promise<void> 
       continue;
     }
     const serve = (command: EngineCommand) => timeEngine(rig, engine, command);
-    // The first start reads Python's libraries from disk.
-    for (const _ of ownSeconds.has(engine) ? [] : [1, 2])
-      ownSeconds.set(engine, (await withDirectory((home) => serve({ home, model: rig.model }))).token);
+    if (!ownSeconds.has(engine)) ownSeconds.set(engine, await fastestWarm(rig, serve));
     const loadSeconds = (loadShares[kind] ?? 0) * (ownSeconds.get(engine) ?? 0);
     const shape = kind === "distant" ? { tls, ...distant } : { linkBytesPerSecond: modelBytes / loadSeconds };
     await using bucket = await startBucket(rig.model, ["sha256"], undefined, [], shape);
@@ -114,6 +112,16 @@ async function run(context: BenchmarkContext, directory: string): Promise<void> 
     emitTurns(emit, { metric, ...common }, tokens, peers);
     emitTurns(emit, { metric: `${metric}_weights`, ...common }, until("weights"), peers);
   }
+}
+
+/** The first start reads Python's libraries from disk, and the machine's slow moments must not set the link's rate. */
+async function fastestWarm({ model }: EngineRig, serve: (command: EngineCommand) => Promise<EngineTimes>) {
+  const seconds: number[] = [];
+  for (const _ of [1, 2, 3]) {
+    await touchMemory(1024 * MiB);
+    seconds.push((await withDirectory((home) => serve({ home, model }))).token);
+  }
+  return Math.min(...seconds);
 }
 
 async function inRounds<Times>(context: BenchmarkContext, metric: string, bytes: number, all: Systems<Times>) {
