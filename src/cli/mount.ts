@@ -136,7 +136,7 @@ export function addMount({ program, signal }: Commands): void {
     .argument("<path>", "Mount point")
     .option(
       "--force",
-      "Unmount even if changes are in progress, or workers:// files or an alias's overwritten commit would be lost",
+      "Unmount even if changes are in progress, or workers:// files, symbolic links or an alias's overwritten commit would be lost",
     )
     .run(signal, async (context, flags, path: string) => {
       await context.client().unmount(parsePath(path), { force: flags["force"] === true, signal });

@@ -38,3 +38,16 @@ for (const { name, uri, options } of mounts) {
     }
   });
 }
+
+test("a mount with a link is unmounted only by force, and one without needs none", async (t) => {
+  const cluster = await MemoryCluster.start({ mounts: ["/runs", "/other"] });
+  t.after(() => cluster.close());
+  await using client = connect({ masters: cluster.masters });
+  for (const mount of ["/runs", "/other"]) await client.write(`${mount}/7/step-1`, Buffer.from("x"));
+  await client.symlink("step-1", "/runs/7/latest");
+  await assert.rejects(client.unmount("/runs"), { code: "not-empty", message: /such as \/runs\/7\/latest/ });
+  assert.equal((await client.stat("/runs/7/latest")).linkTarget, "step-1");
+  await client.unmount("/other");
+  await client.unmount("/runs", { force: true });
+  assert.deepEqual(await client.mounts(), []);
+});

@@ -360,8 +360,11 @@ export class MountService {
     const path = parsePath(request.path);
     const { force = false } = request;
     const { organizations, aliases } = this.#models;
-    if (!force) this.#refuseLoss(path);
-    if (!force) this.#refuseLossOfCommit(path);
+    if (!force) {
+      this.#refuseLoss(path);
+      this.#refuseLossOfCommit(path);
+      await this.#refuseLossOfLinks(path);
+    }
     await organizations.record();
     // Any change records the weights of a rejection from an earlier release, while its commit is still retained.
     for (const name of aliases.names.index.near(path))
@@ -377,6 +380,20 @@ export class MountService {
     if (around !== undefined) leadership.sync.refreshLater(path, around);
     this.#onChanged();
     return {};
+  }
+
+  /** The store has only an empty object for a link that was made through Headpond. */
+  async #refuseLossOfLinks(path: Path): Promise<void> {
+    const leadership = this.#leadership;
+    if (leadership.mountOf(path)?.path !== path) return;
+    for (const page of leadership.namespace.walk(path, countedAtOnce)) {
+      const link = page.find(({ linkTarget }) => linkTarget !== undefined);
+      if (link !== undefined) {
+        const loss = `only the masters know where symbolic links such as ${link.path} lead: unmounting ${path} loses that`;
+        throw new HeadpondError("not-empty", `${loss}. Remove the links, or force the unmount`);
+      }
+      await leadership.clock.nextTurn();
+    }
   }
 
   /** Only the caches have an overwritten commit, and an unmount drops it. */
