@@ -163,7 +163,7 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
       return await read(handler)(request, context);
     };
   const mayRead = (context: RequestContext, path: string): boolean =>
-    access.mayRead(context, path) && services.hubGuard.isListed(context, path);
+    access.may(context, "read", path) && services.hubGuard.isListed(context, path);
   const charged = <Request>(request: Request, context: RequestContext) => ({
     ...request,
     team: quotas.teamOf(context),
@@ -266,7 +266,9 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     watchJob: stream((request, context) =>
       jobs.watch(request.id, request.intervalMs ?? watchIntervalMsDefault, context.signal),
     ),
-    cancelJob: read((request) => jobs.cancel(request.id)),
+    cancelJob: read(({ id }, context) =>
+      jobs.cancel(id, access.may(context, "admin", jobs.status(id).path) ? undefined : quotas.teamOf(context)),
+    ),
     retryJob: change((request, context) =>
       jobs.retry(request.id, context.signal, {
         team: quotas.teamOf(context),

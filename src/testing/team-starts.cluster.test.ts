@@ -54,7 +54,7 @@ async function start(context: TestContext, { isOn = true, capacityBytes = 100 * 
     client,
     ann,
     accessOn,
-    grant: (path: string, right: "read" | "write", to = "ann") =>
+    grant: (path: string, right: "read" | "load" | "write", to = "ann") =>
       node.call(masterService.methods.changeAccess, { grant: [{ to, right, path }] }),
     put: (path: string, bytes: Buffer) => {
       cluster.put(`${path}/model.onnx`, bytes, { sha256: true });
@@ -244,4 +244,17 @@ test("a pin counts after the first thousand names of a content", async (context)
   assert.ok(isPinned());
   await client.pin("/team/2008", false);
   await cluster.until("it is unpinned", () => !isPinned());
+});
+
+test("a team cancels its own load of a shared model, but not another's", async (context) => {
+  const { cluster, client, ann, grant, put } = await start(context);
+  await grant("/models", "load");
+  for (const path of [v1, v2]) put(path, randomBytes(MiB));
+  for (const path of [v1, v2]) await client.planLoad(path);
+  cluster.store("/models").inject({ operation: "read", fault: { kind: "delay", durationMs: 60_000 } });
+  const [theirs, own] = [await client.load(v1, { to: "all" }), await ann.load(v2, { to: "all" })];
+  await assert.rejects(ann.cancelJob(theirs.id), { code: "denied" });
+  assert.equal((await client.job(theirs.id)).state, "running");
+  assert.equal((await ann.cancelJob(own.id)).state, "cancelled");
+  assert.equal((await client.cancelJob(theirs.id)).state, "cancelled");
 });

@@ -4,7 +4,7 @@
  * and end with it.
  */
 
-import { anonymousCaller, type Caller, contains, type Limit, reachOf } from "../../base/auth/access.ts";
+import { anonymousCaller, type Caller, contains, type Limit, type Right, reachOf } from "../../base/auth/access.ts";
 import { descendantsOf, expiryOf, generationsMax, lineageOf } from "../../base/auth/lineage.ts";
 import type { DeclaredSource } from "../../base/declared-state.ts";
 import { defined } from "../../base/defined.ts";
@@ -62,9 +62,9 @@ export class AccessService {
       : before.then(() => access.identify(request, context));
   }
 
-  mayRead(context: RequestContext, path: string): boolean {
+  may(context: RequestContext, right: Right, path: string): boolean {
     const { access } = this.#deps;
-    return !access.policy.isOn || access.requesterOf(context).may("read", path);
+    return !access.policy.isOn || access.requesterOf(context).may(right, path);
   }
 
   state(context: RequestContext): Reply<"access"> {

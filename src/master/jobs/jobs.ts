@@ -93,8 +93,7 @@ export const jobLimits: JobLimits = {
 export type Mutation = { readonly origin?: Origin; readonly requestId?: string };
 
 type Planning = {
-  readonly isForDrain: boolean | undefined;
-  readonly demand: string | undefined;
+  readonly seed: JobSeed;
   readonly status: JobStatus;
   readonly document: Promise<JobDocument>;
   readonly cancelling: AbortController;
@@ -218,7 +217,7 @@ export class Jobs extends LoadQueries {
   /** Active loads that a policy or alias started. */
   demanded(): { readonly id: JobId; readonly demand: string }[] {
     const all = [
-      ...Array.from(this.#state().planning, ([id, { demand }]) => ({ id, demand })),
+      ...Array.from(this.#state().planning, ([id, { seed }]) => ({ id, demand: seed.wish })),
       ...Array.from(this.#running().values(), ({ run }) => ({ id: run.id, demand: run.document.wish })),
     ];
     return all.flatMap(({ id, demand }) => (demand === undefined ? [] : [{ id, demand }]));
@@ -226,7 +225,7 @@ export class Jobs extends LoadQueries {
 
   /** Such a load, which may be a former leader's, reserves no space and sends no file yet. */
   get isPlanningForDrain(): boolean {
-    return [...this.#state().planning.values()].some(({ isForDrain }) => isForDrain === true);
+    return [...this.#state().planning.values()].some(({ seed }) => seed.isForDrain === true);
   }
 
   /** Resumes the stored jobs of earlier leaders. When the term ends, workers continue with their orders. */
@@ -422,8 +421,15 @@ export class Jobs extends LoadQueries {
     }
   }
 
-  async cancel(id: JobId): Promise<JobStatus> {
+  /** With `team`, only a job of that team or of its policies: other teams' engines may be waiting for theirs. */
+  async cancel(id: JobId, team?: string): Promise<JobStatus> {
     const planning = this.#state().planning.get(id);
+    const active = planning?.seed ?? this.#running().get(id)?.run.document;
+    if (team !== undefined && active !== undefined && team !== (active.team ?? active.policyTeam))
+      throw new HeadpondError(
+        "denied",
+        `job ${id} is not your team's: an administrator of ${active.path} can cancel it`,
+      );
     planning?.cancelling.abort(new HeadpondError("cancelled", "cancelled by request"));
     // The job may have just started.
     await planning?.document.catch((error: unknown) => {
@@ -472,7 +478,7 @@ export class Jobs extends LoadQueries {
         this.spans.abandon(this.#deps.clock.monotonicMs(), id);
     });
     document.catch(() => {});
-    this.#state().planning.set(id, { demand: seed.wish, isForDrain: seed.isForDrain, status, document, cancelling });
+    this.#state().planning.set(id, { seed, status, document, cancelling });
     return document;
   }
 
