@@ -1,5 +1,5 @@
 /**
- * How the last starts of the engines under plain `run` have ended (rollout/exits.ts). The leader has them in memory. It
+ * The outcomes of the last starts of the engines under plain `run` (rollout/exits.ts). The leader has them in memory. It
  * journals some of those that keep exiting, because they cannot tell the next leader what they had served.
  */
 
