@@ -356,7 +356,7 @@ test("the leader does not go through all models in one turn of the event loop", 
   const models = () => client.call(methods.models, { readyOn: worker.id });
   const aliases = () => client.call(methods.aliases, {});
   await staysSliced("to list aliases", callsOf(EarlierCommits.prototype, "overwritten"), aliases);
-  await staysSliced("to choose a worker's models", callsOf(AccessService.prototype, "mayRead"), models);
+  await staysSliced("to choose a worker's models", callsOf(AccessService.prototype, "may"), models);
   await staysSliced("to label them", callsOf(AliasStore.prototype, "leadingTo"), models);
   await staysSliced("to compare a worker's pins", callsOf(Protection.prototype, "reasonFor"), () => worker.restart());
 });

@@ -83,7 +83,6 @@ test("doctor names the rollback while an engine keeps exiting, also after a fail
 
 test("a team's reports push out no other team's, in memory or in the journal", async (t) => {
   const { master, worker, govern, exit, problems } = await start(t);
-  await govern({ autoAbort: true, verdictTeams: ["chat"] });
   const receive = t.mock.method(StartTable.prototype, "receive", { times: 1 });
   await exit("first", "v1", "started");
   const starts = receive.mock.calls[0]?.this as StartTable;
@@ -96,7 +95,9 @@ test("a team's reports push out no other team's, in memory or in the journal", a
     for (let i = 0; i < 3; i++) report(team, command, "v2", "started");
   };
   crash("other", "server");
-  assert.deepEqual(await problems(), []);
+  await eventually("every team counts", async () => (await problems()).length === 1);
+  await govern({ autoAbort: true, verdictTeams: ["chat"] });
+  await eventually("only the named team counts", async () => (await problems()).length === 0);
   crash("chat", "server");
   for (let i = 0; i < engineLimits.enginesMax; i++) report("other", `job ${i}`, "v2", "answered");
   for (let i = 0; i < 5; i++) crash("other", `server ${i}`);
