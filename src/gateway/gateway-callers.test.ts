@@ -77,6 +77,23 @@ test("while no master is reachable the last decision holds, and unknown callers 
   await assert.rejects(async () => callers.find({}), { code: "unavailable" });
 });
 
+test("a gateway that is cut off admits its callers for ten minutes after the last leader, and again after the outage", async () => {
+  let ledMs = 0;
+  const client = { identify: policy.identify } as unknown as HeadpondClient;
+  callers = new GatewayCallers({ client, clock, ledMs: () => ledMs });
+  await callers.find(alice);
+  await clock.advance(3600_000);
+  ledMs = clock.wallMs();
+  policy.trouble = new HeadpondError("unavailable", "no master can be reached");
+  await clock.advance(589_000);
+  assert.equal((await callers.find(alice)).mayDo("read", models), true);
+  await clock.advance(11_000);
+  await assert.rejects(async () => callers.find(alice), { code: "unavailable", message: /no leader for 10/ });
+  policy.trouble = undefined;
+  await clock.advance(1000);
+  assert.equal((await callers.find(alice)).mayDo("read", models), true);
+});
+
 test("while no master is reachable and access control was off, new callers are admitted too", async () => {
   policy.isOn = false;
   await callers.find({});

@@ -1,7 +1,7 @@
 /**
  * Authenticates gateway callers against the masters. Results are cached, so most requests need no RPC, and are dropped
- * when the worker learns of a newer policy. While no master is reachable, the last result stays valid unless the policy
- * is known to have changed since.
+ * when the worker learns of a newer policy. While no master is reachable, the last result stays valid for as long as a
+ * ticket would, unless the policy is known to have changed since.
  *
  * With access control off, one cached result covers all callers, and the local rule decides who is served.
  */
@@ -25,6 +25,7 @@ import { mayHaveAlias } from "../base/models/aliases.ts";
 import { isWithin, type Path, rootPath } from "../base/path.ts";
 import { SingleFlight } from "../base/single-flight.ts";
 import { hiddenLink } from "../base/symlinks.ts";
+import { formatDuration } from "../base/units.ts";
 import type { HeadpondClient } from "../client/connect.ts";
 import { MetadataCache } from "../client/metadata-cache.ts";
 import type { Clock } from "../io/clock.ts";
@@ -32,6 +33,7 @@ import { digestHex } from "../io/hash/hash.ts";
 import type { HttpRequest } from "../io/http/request.ts";
 import type { HttpHandler } from "../io/http/server.ts";
 import { LocalRule } from "../io/local-rule.ts";
+import { ticketMs } from "../rpc/tickets.ts";
 import {
   clientFor,
   clientForHub,
@@ -62,6 +64,8 @@ export type GatewayCallersParts = {
   readonly rates?: CallerRates;
   /** The worker's knowledge of access control. Without it, a revocation takes effect within `knownMs`. */
   readonly access?: WorkerAccess;
+  /** The wall time at which the worker last heard from a leader. Without it, callers outlast any outage, as volumes do. */
+  readonly ledMs?: () => number | undefined;
   /** Default: that of a cluster that is not open. */
   readonly local?: LocalRule | undefined;
 };
@@ -107,6 +111,8 @@ export class GatewayCallers {
   #sharedEntry: Known | undefined;
   /** When access control was last seen to be on. An older "off" response applies only to its own request. */
   #limitedMs = Number.NEGATIVE_INFINITY;
+  /** The wall time at which a master last identified a caller. */
+  #answeredMs = 0;
 
   constructor(parts: GatewayCallersParts) {
     this.#parts = parts;
@@ -156,11 +162,18 @@ export class GatewayCallers {
     const atMs = clock.monotonicMs();
     let identity: Identification;
     try {
-      identity = await fallback.answer<Identification>(key, (last) => {
+      identity = await fallback.answer<Identification>(key, async (last) => {
         const isFirst = last === undefined && this.#sharedEntry === undefined;
         const options = { timeoutMs: isFirst ? firstTimeoutMs : timeoutMs };
-        return client.identify(isNobody ? { isNobody } : { ...credential, hidesLinks: true, isAfterLookup }, options);
+        const request = isNobody ? { isNobody } : { ...credential, hidesLinks: true, isAfterLookup };
+        const answer = await client.identify(request, options);
+        this.#answeredMs = clock.wallMs();
+        return answer;
       });
+      if (identity.isOn && this.#isCutOff()) {
+        const message = `this worker has reached no leader for ${formatDuration(ticketMs)}, so it cannot tell who has access`;
+        throw new HeadpondError("unavailable", message);
+      }
       if (this.#isOutdated(identity)) {
         throw new HeadpondError(
           "unavailable",
@@ -193,6 +206,12 @@ export class GatewayCallers {
   #isOutdated(identity: Identification): boolean {
     const { isOn, isAssumed, version } = this.#access;
     return isOn && !isAssumed && (identity.isOn ? identity.version < version : identity.version <= version);
+  }
+
+  /** Whether a revocation may have gone unnoticed for too long. */
+  #isCutOff(): boolean {
+    const { clock, ledMs } = this.#parts;
+    return ledMs !== undefined && clock.wallMs() - Math.max(this.#answeredMs, ledMs() ?? 0) >= ticketMs;
   }
 
   #allowAll(atMs: number): GatewayCaller {

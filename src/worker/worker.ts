@@ -131,6 +131,11 @@ export class Worker {
     return this.#httpAddress;
   }
 
+  /** The wall time at which a leader last sent its permissions. */
+  get ledMs(): number | undefined {
+    return this.#parts.masters.links.ledMs;
+  }
+
   address(): WorkerAddress {
     const host = this.#options.advertisedHost;
     const at = (address: Address): string => formatAddress({ host: host ?? address.host, port: address.port });
