@@ -179,7 +179,7 @@ export function addLoad({ program, signal }: Commands): void {
     });
 }
 
-/** Without `--lease`, the lease only covers the start of an engine, which a power cut would end too. */
+/** Without `--lease`, the lease only covers the start of an engine, so it need not outlast a power cut. */
 function parseLease(text: string | undefined, wantsPath: boolean): LeaseTerms {
   if (text !== undefined && !wantsPath)
     throw new HeadpondError("invalid", "--lease needs --path; without it use --pin");

@@ -99,8 +99,8 @@ export class DriveNode {
     const leaseEndMs = lease === "renewed" ? Number.POSITIVE_INFINITY : performance.now() + durationMs;
     const what = `the start of ${name}`;
     const model = await this.#watched(what, () => this.parts.client.acquireModel(`/models/acme/${name}`, terms));
-    if (lease === "long") this.#started.delete(model.directory);
-    else this.#started.add(model.directory);
+    if (lease === "renewed") this.#started.add(model.directory);
+    else this.#started.delete(model.directory);
     const process = new MappingEngine(model.directory, this.#originalOf(name), shards);
     const engine = { name, holder, leaseEndMs, model, process };
     this.engines.push(engine);

@@ -73,17 +73,17 @@ test("before its sync a model has no name, and a directory only for a start", as
       const directory = files.shown()[0]?.directory ?? "";
       const root = directory.slice(0, directory.indexOf("/.versions"));
       const names = ["org/name", `.hub/models--org--name/snapshots/${commits[0]}`].map((name) => join(root, name));
-      const request = { path, directory, holder: "a test", kind: "timed" } as const;
-      await files.lease({ ...request, key: "of a start", durationMs: 600_000 });
+      const request = { path, directory, holder: "a test", durationMs: 600_000 };
+      await files.lease({ ...request, key: "of a start", kind: "renewed" });
       let isGranted = false;
-      const long = files.lease({ ...request, key: "of a day", durationMs: 86_400_000 }).then(
+      const timed = files.lease({ ...request, key: "of load --path", kind: "timed", endsWithBoot: true }).then(
         () => (isGranted = true),
         (error: Error) => assert.match(error.message, /waiting for the drive/),
       );
       await followed(cluster, catalogue);
       assert.deepEqual([...names.map((name) => existsSync(name)), isGranted], [false, false, false]);
       resume();
-      await long;
+      await timed;
       await cluster.until("it has its names", () => names.every((name) => existsSync(name)));
     } finally {
       resume();

@@ -23,8 +23,6 @@ import { type Lease, type LeaseRequest, type LeaseStore, sizedFiles } from "./le
 import type { Reconciler } from "./reconciler.ts";
 import { progressOf } from "./verification-passes.ts";
 
-/** A timed lease up to this long is that of a start. A longer one may outlast a reboot, so it waits for durable files. */
-const startLeaseMsMax = 10 * 60_000;
 /** How long an attempt is kept for the client's next request. */
 const attemptKeptMs = 60_000;
 /** How much longer than `leaseWaitMs` a request waits for a drive. Clients wait 10 s for an answer. */
@@ -131,7 +129,8 @@ export class LeaseRequests {
   /** Undefined if only a load can bring the version here. */
   async #grant(request: StartRequest, attempt: Attempt, quotas: LeaseQuotas | undefined, signal: AbortSignal) {
     const { leases, reconciler } = this.#deps;
-    const needsDurable = request.kind === "timed" && request.durationMs > startLeaseMsMax;
+    // Nothing tells the holder of a timed lease about a reboot, so it may open its path again before the worker runs.
+    const needsDurable = request.kind === "timed";
     let probe: Promise<unknown> | undefined;
     for (let isStored = false; ;) {
       await untilAborted((attempt.refreshed ??= this.#refresh(request)), signal);
