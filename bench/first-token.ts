@@ -27,6 +27,7 @@ import {
   startBucket,
   startNode,
   timeScript,
+  underRun,
   writeShards,
 } from "./lib/start-rig.ts";
 import {
@@ -189,7 +190,7 @@ function starts(
 
 function loads(rig: EngineRig, bucket: Bucket): Systems<number> {
   return {
-    headpond: (home) => onNode(home, bucket, (node) => timeScript(`${headpond} load ${name} --path`, node)),
+    headpond: (home) => onNode(home, bucket, (node) => timeScript(underRun(name, ":"), node)),
     s5cmd: (home) => timeScript(download(rig, home), bucketEnvironment(bucket)),
   };
 }

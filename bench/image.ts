@@ -16,7 +16,7 @@ import { type Benchmark, type BenchmarkContext, bySize } from "./lib/benchmark.t
 import { emitTurns, inTurn } from "./lib/in-turns.ts";
 import { peakMemoryMib } from "./lib/process-usage.ts";
 import { withDirectory } from "./lib/processes.ts";
-import { headpond, readShards, shardNames, startNode, timeScript, writeShards } from "./lib/start-rig.ts";
+import { headpond, readShards, shardNames, startNode, timeScript, underRun, writeShards } from "./lib/start-rig.ts";
 import { touchMemory } from "./lib/touch-memory.ts";
 
 export const image: Benchmark = {
@@ -66,10 +66,7 @@ async function run({ size, runs, emit }: BenchmarkContext, row: string, director
     await using node = await startNode(work, undefined);
     const mount = `${headpond} mount /models/acme/model oci://${repository}:${tag} --option plainHttp=true`;
     await touch();
-    const seconds = await timeScript(
-      `${mount}; at=$(${headpond} load acme/model --path); ${readShards("$at")}`,
-      node.environment,
-    );
+    const seconds = await timeScript(`${mount}; ${underRun("acme/model")}`, node.environment);
     if (tag === "image") peaksMib.push(peakMemoryMib(node.server));
     return seconds;
   };

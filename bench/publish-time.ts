@@ -18,7 +18,7 @@ import { makeCertificate } from "./lib/certificates.ts";
 import { emitTurns, inTurn } from "./lib/in-turns.ts";
 import { peakMemoryMib, usageOf } from "./lib/process-usage.ts";
 import { withDirectory } from "./lib/processes.ts";
-import { headpond, readShards, shardNames, timeScript, writeShards } from "./lib/start-rig.ts";
+import { readShards, shardNames, timeScript, underRun, writeShards } from "./lib/start-rig.ts";
 import { touchMemory } from "./lib/touch-memory.ts";
 import { startUploadBucket } from "./lib/upload-bucket.ts";
 
@@ -115,7 +115,7 @@ async function publishOnce(
     USAGE_FILE: "usage",
   };
   const command = `'${process.execPath}' --import '${import.meta.dirname}/lib/report-usage.ts' '${headpondBin}' publish ${source} ${name}`;
-  const read = ` --wait; model=$(${headpond} load ${name}@prod --path); ${readShards("$model")}`;
+  const read = ` --wait; ${underRun(`${name}@prod`)}`;
   if (reads)
     await cluster.json("policy", "set", "bench", "--match", `/models/${name}`, "--to", "all", "--alias", "prod");
   let result = { seconds: 0, cpu: 0 };

@@ -2,13 +2,13 @@
  * The time until an engine has read its weights, with Headpond at its default settings and without it. Every round has
  * a new node, among three idle workers. `--only` takes rows, separated by commas:
  *
- * - `files`: `headpond load --path`, or `s5cmd cp`; then `cat`. `files_second_pod` then starts the model again.
+ * - `files`: `cat` under `headpond run`, or after `s5cmd cp`. `files_second_pod` then starts the model again.
  * - `files_manifest`: the same for a version that another cluster has published (lib/start-manifest.ts).
  * - `streamed`: `s5cmd cat` of each shard in turn, through the S3 gateway or from the bucket.
  * - `ranges`: the same requests without signatures, by a client that needs no CPU time (lib/discard-ranges.py).
  * - `large`: like `files` with twice the bytes, which is above the kernel's threshold for write-back with 24 GiB of memory.
  * - `restart`: like `files` for a model that is on disk but not in memory, just after a restart. `restart_command` is
- *   the part until `load --path` returns.
+ *   the part until `run` starts its program.
  * - `shapes` (lib/start-shapes.ts) and `eight_nodes` (lib/start-fleet.ts). They take minutes, and run only if named.
  * - `adapter`: the smallest of the shapes.
  *
@@ -22,7 +22,6 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { MiB } from "../src/base/units.ts";
 import { runInNamespaces, whyNoNamespaces } from "../src/testing/processes/network-namespaces.ts";
-import { headpondBin } from "../src/testing/processes/role-process.ts";
 import { findS3Clients } from "../src/testing/processes/s3-clients.ts";
 import { type Benchmark, type BenchmarkContext, bySize } from "./lib/benchmark.ts";
 import { makeCertificate } from "./lib/certificates.ts";
@@ -39,6 +38,7 @@ import {
   startBucket,
   startNode,
   timeScript,
+  underRun,
   writeShards,
 } from "./lib/start-rig.ts";
 import { shapes } from "./lib/start-shapes.ts";
@@ -165,10 +165,10 @@ async function withHeadpond({ kind, digest, isHttps }: Row, rig: Rig, directory:
   const { bucket, prefix, shardBytes } = rig;
   const modelBytes = shardNames.length * shardBytes;
   const returned = join(directory, "returned");
-  const load = `model=$('${process.execPath}' '${headpondBin}' load acme/model --path); : > '${returned}'`;
+  const start = underRun("acme/model", `: > '${returned}'; ${readShards("$HEADPOND_MODEL_DIR")}`);
   if (kind === "restart" && !existsSync(returned)) {
     await using first = await startNode(directory, { bucket, digest });
-    await timeScript(load, first.environment);
+    await timeScript(start, first.environment);
     await first.server.stop();
   }
   if (kind === "restart") await dropPages(directory);
@@ -176,7 +176,7 @@ async function withHeadpond({ kind, digest, isHttps }: Row, rig: Rig, directory:
   await using node = await startNode(directory, kind === "restart" ? undefined : { bucket, digest }, {
     prefix: nodePrefix,
   });
-  const script = streamScript(kind, rig, "models") ?? `${load}; ${readShards("$model")}`;
+  const script = streamScript(kind, rig, "models") ?? start;
   await prepareMemory(rig, modelBytes);
   const cpuBefore = cpuSeconds(node.server);
   const beganMs = Date.now();

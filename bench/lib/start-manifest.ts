@@ -17,18 +17,18 @@ import { emitTurns, inTurn } from "./in-turns.ts";
 import { withDirectory } from "./processes.ts";
 import {
   clientEnvironment,
-  headpond,
   readShards,
   shardNames,
   startBucket,
   startNode,
   timeScript,
+  underRun,
   writeShards,
 } from "./start-rig.ts";
 import { touchMemory } from "./touch-memory.ts";
 
 const uri = "s3://none/acme/model";
-const load = `model=$(${headpond} load acme/model/v1 --path)`;
+const model = "acme/model/v1";
 
 export async function filesWithManifest(
   { size, runs, emit, note }: BenchmarkContext,
@@ -49,9 +49,9 @@ export async function filesWithManifest(
     await using client = connect({ masters: node.environment.HEADPOND_MASTERS });
     await client.mount("/models/acme/model/v1", uri, { options: bucket.options });
     await touchMemory(shardNames.length * shardBytes);
-    own.push(await timeScript(`${load}; ${readShards("$model")}`, node.environment));
+    own.push(await timeScript(underRun(model), node.environment));
     await timeScript(
-      [load, ...shardNames.map((name) => `cmp '${source}/${name}' "$model/${name}"`)].join("; "),
+      underRun(model, shardNames.map((name) => `cmp '${source}/${name}' "$HEADPOND_MODEL_DIR/${name}"`).join("; ")),
       node.environment,
     );
     // The small shards of a smoke run are read by their owners, which may be idle workers.

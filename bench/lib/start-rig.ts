@@ -2,6 +2,7 @@
 
 import { glob, mkdir, writeFile } from "node:fs/promises";
 import { join } from "node:path";
+import { shell } from "../../src/base/shell.ts";
 import { MiB } from "../../src/base/units.ts";
 import { connect, type HeadpondClient } from "../../src/client/connect.ts";
 import type { NodeTlsOptions } from "../../src/io/tls/options.ts";
@@ -150,4 +151,9 @@ export async function timeScript(
 /** The script that stands for an engine: it reads every shard in turn. */
 export function readShards(directory: string): string {
   return `cd "${directory}"; cat ${shardNames.join(" ")} > /dev/null`;
+}
+
+/** A command that runs `script` under `headpond run`. The script finds the model in `$HEADPOND_MODEL_DIR`. */
+export function underRun(model: string, script = readShards("$HEADPOND_MODEL_DIR")): string {
+  return `${headpond} ${shell`run ${model} -- sh -euc ${script}`}`;
 }
