@@ -115,7 +115,14 @@ export async function serveWorker(config: Config, runtime: Runtime): Promise<Ser
       logger,
     });
     const local = new LocalRule({ isOpen: config["cluster.open"], nodeToken: runtime.nodeToken });
-    const callers = new GatewayCallers({ client, clock, rates, access: worker.access, ledMs: () => worker.ledMs, local });
+    const callers = new GatewayCallers({
+      client,
+      clock,
+      rates,
+      access: worker.access,
+      ledMs: () => worker.ledMs,
+      local,
+    });
     known.callers = callers;
     for await (const gateway of openGateways(config, runtime, {
       client,
