@@ -94,6 +94,24 @@ test("a gateway that is cut off admits its callers for ten minutes after the las
   assert.equal((await callers.find(alice)).mayDo("read", models), true);
 });
 
+test("a master that is cut off together with the gateway does not extend those ten minutes", async () => {
+  let hasLeader = true;
+  const identify: typeof policy.identify = (credential) =>
+    credential?.isAfterLookup === true && !hasLeader
+      ? Promise.reject(new HeadpondError("unavailable", "no master leads"))
+      : policy.identify(credential);
+  const ledMs = clock.wallMs();
+  callers = new GatewayCallers({ client: { identify } as unknown as HeadpondClient, clock, ledMs: () => ledMs });
+  hasLeader = false;
+  await clock.advance(589_000);
+  assert.equal((await callers.find(alice)).mayDo("read", models), true);
+  await clock.advance(11_000);
+  await assert.rejects(async () => callers.find(alice), { code: "unavailable", message: /no leader for 10/ });
+  hasLeader = true;
+  await clock.advance(1000);
+  assert.equal((await callers.find(alice)).mayDo("read", models), true);
+});
+
 test("while no master is reachable and access control was off, new callers are admitted too", async () => {
   policy.isOn = false;
   await callers.find({});

@@ -111,8 +111,8 @@ export class GatewayCallers {
   #sharedEntry: Known | undefined;
   /** When access control was last seen to be on. An older "off" response applies only to its own request. */
   #limitedMs = Number.NEGATIVE_INFINITY;
-  /** The wall time at which a master last identified a caller. */
-  #answeredMs = 0;
+  /** The wall time at which a master last identified a caller with the leader's confirmation. */
+  #confirmedMs = 0;
 
   constructor(parts: GatewayCallersParts) {
     this.#parts = parts;
@@ -167,8 +167,11 @@ export class GatewayCallers {
         const options = { timeoutMs: isFirst ? firstTimeoutMs : timeoutMs };
         const request = isNobody ? { isNobody } : { ...credential, hidesLinks: true, isAfterLookup };
         const answer = await client.identify(request, options);
-        this.#answeredMs = clock.wallMs();
-        return answer;
+        if (!answer.isOn || !this.#isCutOff()) return answer;
+        // A master that is cut off itself answers too, but cannot pass the barrier of `isAfterLookup`.
+        const confirmed = await client.identify({ ...request, isAfterLookup: true }, options);
+        this.#confirmedMs = clock.wallMs();
+        return confirmed;
       });
       if (identity.isOn && this.#isCutOff()) {
         const message = `this worker has reached no leader for ${formatDuration(ticketMs)}, so it cannot tell who has access`;
@@ -211,7 +214,7 @@ export class GatewayCallers {
   /** Whether a revocation may have gone unnoticed for too long. */
   #isCutOff(): boolean {
     const { clock, ledMs } = this.#parts;
-    return ledMs !== undefined && clock.wallMs() - Math.max(this.#answeredMs, ledMs() ?? 0) >= ticketMs;
+    return ledMs !== undefined && clock.wallMs() - Math.max(this.#confirmedMs, ledMs() ?? 0) >= ticketMs;
   }
 
   #allowAll(atMs: number): GatewayCaller {
