@@ -258,3 +258,20 @@ test("a team cancels its own load of a shared model, but not another's", async (
   assert.equal((await ann.cancelJob(own.id)).state, "cancelled");
   assert.equal((await client.cancelJob(theirs.id)).state, "cancelled");
 });
+
+test("a start with a grant on one version outlasts a switch of its alias to another", async (context) => {
+  const { cluster, client, ann, grant, put } = await start(context);
+  const prod = "/models/acme/chat@prod";
+  for (const path of [v1, v2]) put(path, randomBytes(MiB));
+  await grant(v1, "load");
+  await client.aliases.set(prod, v1);
+  await using model = await ann.acquireModel("acme/chat@prod", {
+    holder: "test",
+    worker: (cluster.workers[0] ?? assert.fail()).worker.id,
+    follow: async (job) => {
+      await client.aliases.set(prod, v2);
+      return job.done();
+    },
+  });
+  assert.equal(model.path, v1);
+});

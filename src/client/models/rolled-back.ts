@@ -31,7 +31,8 @@ export async function isRejected(client: RolloutClient, alias: Path, version: Mo
  */
 export async function isRolledBack(client: RolloutClient, alias: Path, version: ModelVersion, call: CallOptions) {
   const { series, name } = splitAlias(alias);
-  const present = await client.revision(series, name, call).catch(ignoring("not-found", "under-store"));
+  // A grant on one version does not cover the model, or the version that the alias has moved to.
+  const present = await client.revision(series, name, call).catch(ignoring("not-found", "under-store", "denied"));
   return !isSameVersion(present, version, series) && (await isRejected(client, alias, version, call));
 }
 
