@@ -44,7 +44,8 @@ export type AcquireLeaseOptions = CallOptions & {
   readonly key?: string;
   /**
    * The holder, such as a pod or a starting engine, does not survive a reboot of the worker's machine. The lease is then
-   * granted without waiting for a sync, as a renewed one is. Default: false, except for a volume's lease by `address`.
+   * granted before its own record is synced, as a renewed one is. A timed lease still waits for the model's files.
+   * Default: false, except for a volume's lease by `address`.
    */
   readonly endsWithBoot?: boolean;
   /** Called once if a renewed lease has ended without `release`: it expired, or an operator released it. */

@@ -70,11 +70,6 @@ export const userLimits: Readonly<Record<string, readonly UserLimit[]>> = {
       "Files of a model in a directory",
       "It has no commit, so the mirror cannot serve it",
     ],
-    [
-      "worker/files/lease-requests.ts#startLeaseMsMax",
-      "Duration of a timed lease that does not wait for its model's sync",
-      "It is granted once the files are durable",
-    ],
     ["master/jobs/jobs.ts#filesMax", "Files in one load", "The load is refused: load subdirectories"],
     [
       "master/jobs/jobs.ts#runningMax",
