@@ -228,7 +228,7 @@ export abstract class ModelsApi extends FilesApi {
   }
 
   /**
-   * Cancels a job. Data that it has already loaded stays cached.
+   * Cancels a job. Data that it has already loaded stays cached. Another team's job needs `admin` on its path.
    *
    * @example
    * await client.cancelJob(job.id);

@@ -134,7 +134,8 @@ export abstract class NamespaceApi {
   }
 
   /**
-   * Removes a mount and its files from the namespace. The under store is not changed.
+   * Removes a mount and its files from the namespace. The under store is not changed. Without `force`, throws
+   * `not-empty` if `workers://` files, symbolic links or an alias's overwritten commit would be lost.
    *
    * @example
    * await client.unmount("/models");
