@@ -61,7 +61,7 @@ export function addFuse({ program, signal }: Commands): void {
   leaf(fuse, "unmount", "Unmount a FUSE mount", "headpond fuse unmount /mnt/model", {
     isCluster: true,
     details:
-      "Waits until closed files are published, and exits with 5 if one of them could not be, or if --force has discarded one.",
+      "Waits until closed files are published, and exits with 5 if one of them could not be, or if --force has discarded one. A publish that was about to commit may still do so.",
   })
     .argument("<dir>", "The mounted directory")
     .option("--force", "Unmount even if it is in use, and fail all further calls, also in containers")

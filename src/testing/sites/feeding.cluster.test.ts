@@ -31,6 +31,7 @@ import { connectRemote } from "../../under-store/cluster/remote.ts";
 import { openUnderStore } from "../../under-store/open.ts";
 import { Allowances } from "../../worker/egress/allowances.ts";
 import { BlockEncoder, type FramesOrder } from "../../worker/encoding/block-encoder.ts";
+import { peerLimits } from "../../worker/fetch/peer-client.ts";
 import { HeldTasks } from "../../worker/loads/held-tasks.ts";
 import { confirmedMs, RelayPasses } from "../../worker/serve/relay-passes.ts";
 import { TestMaster } from "../fixtures/master.ts";
@@ -56,6 +57,8 @@ const storeClock = new SkippingClock();
 const store = new MemoryUnderStore({ clock, name: "models" });
 const tensors = { a: bf16Weights(random, 2_200_000), b: bf16Weights(random, 2_200_000) };
 const weights = safetensorsFile(tensors);
+/** All clusters share this process, so their work delays a handshake. A worker that gave up would encode a block again. */
+const patientPeers = { ...peerLimits, connectTimeoutMs: 30_000, probeTimeoutMs: 30_000 };
 const cleanups: (() => Promise<unknown>)[] = [];
 let threads: IoThreads;
 type Cluster = Awaited<ReturnType<typeof start>>;
@@ -88,6 +91,7 @@ async function start(name: string, region: string, workerCount: number) {
         {
           metrics: each,
           threads,
+          limits: { closeGraceMs: 10, peer: patientPeers },
           incarnation: crypto.randomUUID(),
           openUnderStore: ({ uri, options }) => open(uri, options),
         },

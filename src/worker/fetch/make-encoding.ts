@@ -69,10 +69,11 @@ export function makeEncoding(
     },
     metrics,
   });
+  const peerLimits = context.limits.peer;
   return {
     encoder,
     notices,
-    owners: new OwnerEncodings({ ...common, store: forwarded, encoder, bases, members, peers, bulk }),
+    owners: new OwnerEncodings({ ...common, store: forwarded, encoder, bases, members, peers, peerLimits, bulk }),
     /** Undefined if encoding is off. */
     frameSending: context.encoding === "off" ? undefined : { clock, limits, sender, bandwidth, metrics },
     frameStores: [encoded, forwarded],

@@ -31,7 +31,7 @@ import type { StoredFrames } from "../encoding/frame-store.ts";
 import { withDeadline } from "../encoding/limits.ts";
 import type { OfferedBases } from "../encoding/offered-bases.ts";
 import type { Members } from "../peers/members.ts";
-import type { PeerClient } from "./peer-client.ts";
+import type { PeerClient, PeerLimits } from "./peer-client.ts";
 
 export type OwnerEncodingsDependencies = Pick<
   BlockEncoderDependencies,
@@ -41,6 +41,7 @@ export type OwnerEncodingsDependencies = Pick<
   readonly bases: Pick<OfferedBases, "suggest">;
   readonly members: Members;
   readonly peers: Pick<PeerClient, "isAlive">;
+  readonly peerLimits: Pick<PeerLimits, "connectTimeoutMs" | "quietMs">;
   readonly bulk: HttpClient;
 };
 
@@ -53,8 +54,6 @@ type WorkerCall = {
 
 /** 1 TiB in blocks of 4 MiB. */
 const receiversMax = 262_144;
-/** An owner that is silent for this long is probed. */
-const quietMs = 1500;
 /** Frames of bytes that do not compress exceed the block by their heads. */
 const headBytesMax = 64 * KiB;
 
@@ -144,7 +143,7 @@ export class OwnerEncodings {
     { worker, method = "GET", route, parameters }: WorkerCall,
     take: (response: HttpClientResponse) => Promise<T>,
   ): Promise<T | undefined> {
-    const { members, peers, bulk, cache, limits } = this.#deps;
+    const { members, peers, peerLimits, bulk, cache, limits } = this.#deps;
     const address = worker === members.self ? undefined : members.address(worker);
     if (address === undefined) return undefined;
     const query = new URLSearchParams({ ...parameters, ...pathQuery(file.path), urgency: String(priority) });
@@ -156,8 +155,8 @@ export class OwnerEncodings {
         signal,
         isBulk: route === ownerFramesRoute,
         pool: `${file.mountId} ${method} ${route} ${urgencyOf(priority)}`,
-        connectTimeoutMs: quietMs,
-        idleTimeoutMs: quietMs,
+        connectTimeoutMs: peerLimits.connectTimeoutMs,
+        idleTimeoutMs: peerLimits.quietMs,
         keepWaiting: () => peers.isAlive(address, worker),
       });
       try {
@@ -185,7 +184,7 @@ export class OwnerEncodings {
         checksums: "none",
         endsBody: true,
         isUrgent: false,
-        progressMs: quietMs,
+        progressMs: this.#deps.peerLimits.quietMs,
         stepBytes: undefined,
       } as const;
       const outcome = await receiveBody(response, () => order, {});
