@@ -146,6 +146,35 @@ test("a file of higher priority and a file of another mount do not wait for the 
   assert.deepEqual(await names(), ["a0", "a1", "a2", "urgent0", "urgent1", "urgent2", "other0"]);
 });
 
+test("a prefetch gets more requests only when the start beside it has ended", async () => {
+  const { clock, open, fetch, names } = setUp(1, 6);
+  const file = new TestFile("a", 1000);
+  const arrive = async (): Promise<number> => {
+    for (let i = 0; i < 3; i++) {
+      open
+        .splice(
+          open.findIndex(({ name }) => name !== "b0"),
+          1,
+        )[0]
+        ?.finish();
+      await clock.advance(300);
+    }
+    return (await names()).filter((name) => name !== "b0").length;
+  };
+  void fetch(file, { priority: loadPriority(5, false) });
+  void fetch(new TestFile("b", 1), { priority: loadPriority(5, true), start: 1 as JobId });
+  await names();
+  const sizes = [await arrive()];
+  open
+    .splice(
+      open.findIndex(({ name }) => name === "b0"),
+      1,
+    )[0]
+    ?.finish();
+  for (let i = 0; i < 2; i++) sizes.push(await arrive());
+  assert.deepEqual([sizes[0], Math.max(...sizes)], [3, 6]);
+});
+
 test("a start waits only for the starts of its team that have a higher priority", async () => {
   const start = (job: number, priority = 5, team = "") => ({
     priority: loadPriority(priority, true),

@@ -486,12 +486,18 @@ class MountQueue<F extends ScheduledFile> {
     this.#advance();
   };
 
-  /** More requests cannot help while the origin is ahead of this worker's CPU or disk. */
+  /**
+   * More requests cannot help while the origin is ahead of this worker's CPU or disk. Those of a prefetch would take a
+   * start's part of a saturated store.
+   */
   #updateDirectWindow(blocks: number, elapsedMs: number): void {
     const running = this.#entries.filter((entry) => entry.running > 0);
     if (running.length === 0 || running.some(({ session, isAlone }) => session?.isClosed === false && !isAlone)) return;
     const isOriginAhead = running.some(({ file }) => this.#deps.fetcher.isOriginAhead(file) === true);
-    const untaken = this.#entries.reduce((sum, { file, planned }) => sum + file.blockCount - planned.count, 0);
+    const awaited = this.#entries.filter(({ request }) => isAwaited(request.priority));
+    const isStarting = awaited.some(({ running, idleMs }) => running > 0 && idleMs < this.#deps.limits.stallMs);
+    const growing = isStarting ? awaited : this.#entries;
+    const untaken = growing.reduce((sum, { file, planned }) => sum + file.blockCount - planned.count, 0);
     this.#direct.measure(blocks, elapsedMs, isOriginAhead ? 0 : untaken);
   }
 
