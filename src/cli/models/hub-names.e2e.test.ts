@@ -7,6 +7,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
 import { connect } from "../../client/connect.ts";
+import { safetensors } from "../../testing/fixtures/weight-files.ts";
 import { startFakeHub } from "../../testing/hub/fake-hub.ts";
 import { reusedCli } from "../../testing/processes/reused-cli.ts";
 import { freePortBlock, type ServerProcess, startRole } from "../../testing/processes/role-process.ts";
@@ -72,6 +73,26 @@ test("Hub models by name", { timeout: 300_000 }, async (context) => {
     await ok(`alias set hf://acme/m@prod hf://acme/m@${proposed}`);
     assert.match(await ok("rollback acme/m@prod"), new RegExp(`leads to .*@${old.slice(0, 7)}`));
     assert.match(await ok("policy set p --match acme/m --json"), /"\/hub\/models--acme--m"/);
+  });
+
+  await context.test("load --path prints no commit that a rollback has rejected during its load", async () => {
+    const push = (seed: number) => hub.addCommit("acme/r", { "model.safetensors": safetensors([2 ** 20], seed) });
+    push(1);
+    await client.mount("/models/team/r", "hf://acme/r", { options: { endpoint: hub.endpoint, sync: "always" } });
+    await ok("alias set team/r@prod /models/team/r");
+    push(2);
+    await ok("alias set team/r@prod /models/team/r");
+    await client.planLoad("/models/team/r@prod");
+    const resume = hub.hold({ server: "cdn" });
+    const jobCount = (await client.jobs()).length;
+    const loading = cli("load team/r@prod --path");
+    await until(async () => (await client.jobs()).length > jobCount);
+    const [alias] = (await client.aliases.list()).filter(({ path }) => path === "/models/team/r@prod");
+    const commit = alias?.history.at(-1)?.from?.commit ?? "";
+    await client.aliases.set("/models/team/r@prod", "/models/team/r", { commit, rollback: true, check: false });
+    resume();
+    const { stdout, stderr } = await loading;
+    assert.match(stdout + stderr, /was rejected by a rollback during its load/);
   });
 
   await context.test("a gated model loads with the user's token, which is written nowhere", async () => {

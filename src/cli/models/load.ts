@@ -21,9 +21,10 @@ import { backticked, shell } from "../../base/shell.ts";
 import { formatBytes, formatCount, formatDuration, parseDurationMs } from "../../base/units.ts";
 import { throughOutages } from "../../client/job.ts";
 import { type CachedVersion, loadedBy, type WantedModel } from "../../client/models/directory.ts";
-import { selectionOfNames } from "../../client/models/name-paths.ts";
+import { movingAlias, selectionOfNames } from "../../client/models/name-paths.ts";
 import type { ResolvedModel } from "../../client/models/resolve-name.ts";
 import { loadablePath, newWarning } from "../../client/models/resolve-name.ts";
+import { refuseRolledBack } from "../../client/models/rolled-back.ts";
 import { loadSets } from "../artifacts/load-sets.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
@@ -144,7 +145,9 @@ export function addLoad({ program, signal }: Commands): void {
         const only = workers.length === 1 ? workers[0] : undefined;
         const here = only ?? (await workerHere(context, workers));
         const loaded = loadedBy(wantedModel, finished);
-        await showDirectory(context, wantedModel, await loadedVersion(context, loaded, here), leaseTerms, loaded);
+        const version = await loadedVersion(context, loaded, here);
+        await refuseRolledBack(client, movingAlias(resolved), version, { signal });
+        await showDirectory(context, wantedModel, version, leaseTerms, loaded);
         return 0;
       }
       if (wantsPath) {
