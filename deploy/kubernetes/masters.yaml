@@ -77,7 +77,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: master
-          image: headpond:0.13.0
+          image: headpond:0.14.0
           args: ["master", "--json", "--auto-join", "$(MASTERS)"]
           envFrom:
             - configMapRef: { name: headpond-masters }

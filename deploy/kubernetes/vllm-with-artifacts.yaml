@@ -8,7 +8,7 @@ metadata:
 spec:
   initContainers:
     - name: restore
-      image: headpond:0.13.0
+      image: headpond:0.14.0
       # A failed restore must not stop the engine from starting.
       command: ["sh", "-c"]
       args: ["headpond artifacts restore $MODEL /cache/engine $SET || true"]
@@ -20,7 +20,7 @@ spec:
       volumeMounts: &cache
         - { name: cache, mountPath: /cache }
     - name: save
-      image: headpond:0.13.0
+      image: headpond:0.14.0
       restartPolicy: Always
       command: ["sh", "-c"]
       args:

@@ -50,7 +50,7 @@ spec:
       dnsPolicy: ClusterFirstWithHostNet
       containers:
         - name: worker
-          image: headpond:0.13.0
+          image: headpond:0.14.0
           args: ["worker", "--json"]
           envFrom:
             - configMapRef: { name: headpond-workers }
