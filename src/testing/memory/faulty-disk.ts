@@ -238,6 +238,8 @@ function throwFirst(
 ): void {
   for (const effect of effects) {
     if (effect.kind !== kind) continue;
-    throw Object.assign(new Error(`${effect.code}: injected, ${operation} '${path}'`), { code: effect.code });
+    // Node names the path, except in calls on an open file.
+    const named = ["read", "write", "datasync", "truncate"].includes(operation) ? {} : { path };
+    throw Object.assign(new Error(`${effect.code}: injected, ${operation} '${path}'`), { code: effect.code, ...named });
   }
 }

@@ -423,10 +423,11 @@ export class Reconciler {
 
   #fail(directory: CacheDirectory, subject: string, problem: string, error: unknown): void {
     if (errnoOf(error) === "EIO" || errnoOf(error) === "EROFS") {
-      // A tree may have files on other drives.
-      const { path, dest = path } = error as { readonly path?: string; readonly dest?: string };
+      // A tree may have files on other drives. The target of a symbolic link is only text.
+      const { syscall, path, dest } = error as Partial<Readonly<Record<"syscall" | "path" | "dest", string>>>;
+      const used = syscall === "symlink" ? dest : path;
       const hasIt = (each: CacheDirectory): boolean =>
-        [each.versionsPath, `${each.path}/files`].some((folder) => dest?.startsWith(`${folder}/`));
+        [each.versionsPath, `${each.path}/files`].some((folder) => used?.startsWith(`${folder}/`));
       (this.#deps.cache.directories.find(hasIt) ?? directory).fail(error);
     }
     if (directory.state !== "failed") this.problems.set(subject, `${subject}: ${problem}`);
