@@ -83,20 +83,15 @@ test("an operator's groups follow an alias", { skip: whyNoCluster() }, async (t)
   });
 
   await t.test(
-    "doctor fails on the label alone, and on the two versions that it leads to",
+    "with the label alone no rank starts, and doctor names the annotation",
     { skip: releaseOnly },
     async () => {
       const metadata = { name: "plain", labels: { "headpond.dev/follow": "true" } };
       await cluster.apply([{ ...groupSetKind, metadata, spec: { template: { spec: template.spec } } }], "-n", "team");
-      await untilRead("plain", "v1", "v1", "v1", "v1");
-      await publish("v3");
-      await replace("plain-1-1");
-      await untilRead("plain", "v1", "v1", "v1", "v3");
-      await eventually("doctor names both", async () => {
-        await assert.rejects(
-          release.headpond("doctor"),
-          /plain: the label.*headpond.dev\/model: acme\/chat@prod.*plain: one group has two versions/s,
-        );
+      await eventually("its pods exist", async () => (await pods("plain")).length === 4);
+      await untilEvent("team", "plain-1-1", /FailedMount.*could get different versions of acme\/chat@prod/);
+      await eventually("doctor names it", async () => {
+        await assert.rejects(release.headpond("doctor"), /plain: the label.*headpond.dev\/model: acme\/chat@prod/);
         return true;
       });
       assert.equal(operator.restoredCount, 0);
