@@ -130,7 +130,8 @@ test("load --path waits for the sync of its lease only with --lease", async () =
     Object.assign(environment, { NODE_OPTIONS: `--import=${preload}`, FLUSH_DELAY_FILE: delayFile });
     await cluster.restartWorker(0);
     await untilRegistered([cluster.master], cluster.workers);
-    assert.equal((await cluster.run("load", path, "--path", "--lease", "0")).code, 0);
+    assert.equal((await cluster.run("load", path)).code, 0);
+    await until("its files are synced", () => existsSync(join(cluster.directory, "cache/files/acme/a")));
     await writeFile(delayFile, "600000");
     const durable = cluster.run("load", path, "--path", "--lease", "10m");
     await until("its lease is being written", () => leaseFiles(cluster).length > 0);
