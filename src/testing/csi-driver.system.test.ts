@@ -82,6 +82,8 @@ test(
       await writeModel(join(store, "acme/a"), { "model.bin": weights("2") });
       assertWeights(join(await node.publish("new", { model: "/models/acme/a" }), "model.bin"), "2");
       assert.match((await cluster.run("leases", "ls")).stdout, /pod team\/old.*\n.*pod team\/new/);
+      const named = join(cluster.directory, "cache/files/acme/a/model.bin");
+      await until("the name has moved", () => existsSync(named) && readFileSync(named).equals(weights("2")));
       await admin.free("/models/acme/a");
       await Promise.all([cluster.restartWorker(0), node.restartDriver()]);
       assertWeights(join(await node.publish("old", { model: "acme/a" }), "model.bin"), "1");
