@@ -12,6 +12,7 @@ export const relayedMethods: readonly MethodName[] = [
   "announceSite",
   "authorize",
   "checkChain",
+  "checkManifest",
   "checkRelayPass",
   "confirm",
   "describe",

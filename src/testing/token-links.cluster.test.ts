@@ -302,7 +302,9 @@ test("a link that leaves a site's paths is hidden only there, where its model do
     stores: {},
     secrets: new SecretKeys([newSecretKey()]),
   });
-  await site.mount("/models/a", `headpond://${cluster.masters[0]}/models/a`, { options: { token: "hp_site_s" } });
+  // A site reaches only the workers of its home.
+  const address = cluster.workers[0]?.wire.address;
+  await site.mount("/models/a", `headpond://${address}/models/a`, { options: { token: "hp_site_s" } });
   await assert.rejects(site.load(model), /chat_template.jinja is a symbolic link/);
   assert.equal((await site.planLoad("/models/a/plain")).files, 1);
 });

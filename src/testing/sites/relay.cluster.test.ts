@@ -2,12 +2,14 @@
 
 import assert from "node:assert/strict";
 import { after, afterEach, before, test } from "node:test";
+import { HeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
 import { connect, type HeadpondClient } from "../../client/connect.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { Metrics } from "../../io/metrics.ts";
+import { WholeCommits } from "../../master/models/whole-commits.ts";
 import type { AccessChange } from "../../rpc/access-schemas.ts";
 import { ticketHeader } from "../../rpc/access-updates.ts";
 import type { RpcClient } from "../../rpc/client.ts";
@@ -15,6 +17,7 @@ import { masterService } from "../../rpc/master-service.ts";
 import { connectRemote } from "../../under-store/cluster/remote.ts";
 import { openUnderStore } from "../../under-store/open.ts";
 import { nodeToken } from "../fixtures/master.ts";
+import { safetensors } from "../fixtures/weight-files.ts";
 import { Balancer } from "../memory/balancer.ts";
 import { MemoryCluster } from "../memory/cluster.ts";
 import { MemoryDisk } from "../memory/memory-disk.ts";
@@ -132,6 +135,21 @@ test("while the link is cut for longer than the timeout, cached files are served
   await cut;
   await client.unmount("/serial");
   assert.ok(linkBytes <= sizeBytes + 4 * MiB, `${linkBytes}`);
+});
+
+test("a policy of the site accepts a version, also if home does not say which links it lacks", async (t) => {
+  await client.policies.set("own", { match: ["/models/acme/chat"], to: "all", alias: "prod" });
+  const publish = async (version: string, seed: number): Promise<void> => {
+    const path = `/models/acme/chat/${version}`;
+    home.put(`${path}/model.safetensors`, safetensors([1000], seed));
+    home.put(`${path}/_SUCCESS`, "");
+    for await (const _ of client.sync("/models", { recursive: true }));
+    await site.until(`prod is ${version}`, async () => (await client.aliases.list())[0]?.target.path === path);
+  };
+  await publish("v1", 1);
+  t.mock.method(WholeCommits.prototype, "linksIn", () => Promise.reject(new HeadpondError("denied", "not relayed")));
+  await publish("v2", 2);
+  await client.policies.remove("own");
 });
 
 test("other paths, other methods and a node's token are refused", async () => {

@@ -358,9 +358,15 @@ export class HeadpondUnderStore implements UnderStore {
     );
   }
 
-  linksOfModel(key: string, _folders: readonly string[], { signal }: CallOptions = {}): Promise<readonly string[]> {
+  async linksOfModel(
+    key: string,
+    _folders: readonly string[],
+    { signal }: CallOptions = {},
+  ): Promise<readonly string[]> {
     checkKey(key);
-    return this.#call("authorize", signal, (options) => this.#client.lackedLinks(this.#pathOf(key), options));
+    const asking = this.#call("authorize", signal, (options) => this.#client.lackedLinks(this.#pathOf(key), options));
+    // Sites are upgraded first, and a worker of 0.13.0 does not relay this request.
+    return (await asking.catch(ignoring("denied"))) ?? [];
   }
 
   /** The remote cluster's digests are only as trustworthy as its under store's. */
