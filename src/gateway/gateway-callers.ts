@@ -15,6 +15,7 @@ import {
   mayDo,
   maySee,
   type Right,
+  ticketMs,
 } from "../base/auth/access.ts";
 import type { CallerRates } from "../base/auth/caller-rates.ts";
 import { teamOf } from "../base/auth/quotas.ts";
@@ -33,7 +34,6 @@ import { digestHex } from "../io/hash/hash.ts";
 import type { HttpRequest } from "../io/http/request.ts";
 import type { HttpHandler } from "../io/http/server.ts";
 import { LocalRule } from "../io/local-rule.ts";
-import { ticketMs } from "../rpc/tickets.ts";
 import {
   clientFor,
   clientForHub,

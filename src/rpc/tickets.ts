@@ -14,9 +14,6 @@ import { equalSecrets, hmacSha256 } from "../io/hash/hash.ts";
 import type { TicketKey } from "./access-updates.ts";
 import type { WantedLogLevel } from "./diagnostics-schemas.ts";
 
-/** Lifetime of a ticket, and so the longest that revoked access persists at a worker that reaches no master. */
-export const ticketMs = 10 * 60_000;
-
 /** Permission to read a content, to write one to a key of a mount, to lease the model at a path, or to measure or diagnose workers. */
 export type TicketSubject =
   | { readonly read: FileVersionId }

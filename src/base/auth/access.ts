@@ -173,3 +173,6 @@ function deeper(one: Path, other: Path): Path | undefined {
   if (isWithin(one, other)) return one;
   return isWithin(other, one) ? other : undefined;
 }
+
+/** How long a ticket is valid, and how long a worker without a leader admits the callers that it knows. */
+export const ticketMs = 10 * 60_000;

@@ -15,6 +15,7 @@ import {
   type Right,
   reachOf,
   recoveryPrefix,
+  ticketMs,
 } from "../../base/auth/access.ts";
 import { hasOwnNames, type TokenOwner } from "../../base/auth/issuers.ts";
 import { expiryOf, lineageOf } from "../../base/auth/lineage.ts";
@@ -34,14 +35,7 @@ import type { StoredCredential } from "../../namespace/access-rows.ts";
 import type { Policy } from "../../namespace/policy.ts";
 import type { AccessUpdates } from "../../rpc/access-updates.ts";
 import type { RequestContext } from "../../rpc/server.ts";
-import {
-  encodeHolder,
-  rightFor,
-  signTicket,
-  type TicketSubject,
-  type TicketTerms,
-  ticketMs,
-} from "../../rpc/tickets.ts";
+import { encodeHolder, rightFor, signTicket, type TicketSubject, type TicketTerms } from "../../rpc/tickets.ts";
 import { hiddenLinksOf } from "../state/hidden-links.ts";
 import { type AccessMemory, EnforcedPolicy } from "./enforced-policy.ts";
 import { credentialBasis, grantBasis, Revocations } from "./revocations.ts";

@@ -3,13 +3,12 @@
  * that rest on them. Every master derives the list from the policies that it has enforced.
  */
 
-import { contains, type Grant } from "../../base/auth/access.ts";
+import { contains, type Grant, ticketMs } from "../../base/auth/access.ts";
 import type { Clock } from "../../io/clock.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { grantName } from "../../namespace/access-rows.ts";
 import type { Policy } from "../../namespace/policy.ts";
 import { everyBasis, type Revocation } from "../../rpc/access-updates.ts";
-import { ticketMs } from "../../rpc/tickets.ts";
 import { decodeGrant } from "./stored-grants.ts";
 
 /** A longer list is replaced by one entry that revokes all older tickets. Clients that still have access get new ones. */

@@ -3,6 +3,7 @@
  * Only this leader can verify a pass, so a relay must ask, and both sites' permissions are checked again each time.
  */
 
+import { ticketMs } from "../../base/auth/access.ts";
 import { defined } from "../../base/defined.ts";
 import { internet, type PriceLocation, type PriceView } from "../../base/egress/prices.ts";
 import { planSiteRoutes } from "../../base/egress/site-routes.ts";
@@ -14,7 +15,7 @@ import { siteReportLimits } from "../../base/status/site-reports.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { SiteRead } from "../../rpc/master/sites.ts";
 import type { RequestContext } from "../../rpc/server.ts";
-import { checkTicket, newTicketKey, signTicket, ticketMs } from "../../rpc/tickets.ts";
+import { checkTicket, newTicketKey, signTicket } from "../../rpc/tickets.ts";
 import type { Terms } from "../state/term.ts";
 import type { Member, SiteRegistry } from "./site-registry.ts";
 import type { SiteTokens } from "./site-tokens.ts";

@@ -4,6 +4,7 @@
  * probe could reach another worker than the read, so a quiet read is resumed; the remote cluster keeps fetching meanwhile.
  */
 
+import { ticketMs } from "../../base/auth/access.ts";
 import { backoffMs } from "../../base/backoff.ts";
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { type ErrorCode, HeadpondError, toHeadpondError } from "../../base/errors.ts";
@@ -16,7 +17,6 @@ import type { HttpClientRequest } from "../../io/http/client.ts";
 import { ticketHeader } from "../../rpc/access-updates.ts";
 import type { SiteRelay } from "../../rpc/master/sites.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { ticketMs } from "../../rpc/tickets.ts";
 import { CallerError } from "../under-store.ts";
 
 /** The part of a request that is the same for every relayed read. */

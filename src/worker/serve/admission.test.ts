@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { ticketMs } from "../../base/auth/access.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import { silentLogger } from "../../io/logger.ts";
-import { encodeHolder, newTicketKey, signTicket, ticketMs } from "../../rpc/tickets.ts";
+import { encodeHolder, newTicketKey, signTicket } from "../../rpc/tickets.ts";
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { AccessState } from "./access-state.ts";
 import { Admission } from "./admission.ts";

@@ -3,6 +3,7 @@
  * for the requested content, and it ends the transfers whose tickets are revoked. While it is off, the local rule applies.
  */
 
+import { ticketMs } from "../../base/auth/access.ts";
 import { redactError } from "../../base/auth/redaction.ts";
 import { BoundedMap } from "../../base/bounded-map.ts";
 import type { PriceLocation } from "../../base/egress/prices.ts";
@@ -20,7 +21,6 @@ import {
   refusal,
   type TicketHolder,
   type TicketSubject,
-  ticketMs,
 } from "../../rpc/tickets.ts";
 import type { AccessState } from "./access-state.ts";
 
