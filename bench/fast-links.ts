@@ -16,8 +16,7 @@ import { freePorts, ServerProcess, startConfiguredRole } from "../src/testing/pr
 import { headpondKeys } from "../src/testing/processes/s3-clients.ts";
 import { polling } from "../src/testing/until.ts";
 import { type Benchmark, type BenchmarkContext, bySize, median, round, summary } from "./lib/benchmark.ts";
-import { shardNamesOf } from "./lib/bucket-listing.ts";
-import { wireBytesOf } from "./lib/payload-scale.ts";
+import { emptyShardNames, wireBytesOf } from "./lib/payload-scale.ts";
 import { firstLine, startMaster, withDirectory } from "./lib/processes.ts";
 import { threadSeconds } from "./lib/thread-seconds.ts";
 
@@ -32,7 +31,7 @@ export const fastLinks: Benchmark = {
 };
 
 const kinds = ["load", "ring", "stream"] as const;
-const shards = shardNamesOf(16);
+const shards = emptyShardNames(16);
 const concurrency = 192;
 const streamConnections = 64;
 const rangeBytes = 8 * MiB;

@@ -7,14 +7,14 @@
 
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
 import type { AddressInfo } from "node:net";
-import { bucketListing, modified, shardNamesOf } from "./bucket-listing.ts";
-import { wireBytesOf } from "./payload-scale.ts";
+import { bucketListing, modified } from "./bucket-listing.ts";
+import { emptyShardNames, wireBytesOf } from "./payload-scale.ts";
 
 const firstByteMs = 40;
 const bytesPerMs = 90e3;
 
 const [count = 0, sizeBytes = 0] = process.argv.slice(2).map(Number);
-const keys = shardNamesOf(count).map((name) => `acme/model/${name}`);
+const keys = emptyShardNames(count).map((name) => `acme/model/${name}`);
 
 function serve(request: IncomingMessage, response: ServerResponse): void {
   const { pathname, searchParams } = new URL(request.url ?? "", "http://bucket");
