@@ -495,36 +495,39 @@ class LinksOfTwoDisks extends NodeLinks {
   }
 }
 
-test("a dead disk that has a part of a model takes no other disk out of service", async () => {
-  await withCluster(async (cluster) => {
-    class LinksOfDeadDisk extends LinksOfTwoDisks {
-      override link(path: string, dest: string): Promise<void> {
-        return super.link(path, dest).catch(() => {
-          dead.push(path);
-          throw Object.assign(new Error("EIO: i/o error"), { code: "EIO", syscall: "link", path, dest });
-        });
+for (const code of ["EIO", "EROFS"]) {
+  test(`a link between two disks that fails with ${code} takes only the broken one out of service`, async () => {
+    await withCluster(async (cluster) => {
+      class LinksOfDeadDisk extends LinksOfTwoDisks {
+        override link(path: string, dest: string): Promise<void> {
+          return super.link(path, dest).catch(() => {
+            // Linux checks that the destination is writable before it compares the file systems.
+            dead.push(code === "EROFS" ? dest : path);
+            throw Object.assign(new Error(code), { code, syscall: "link", path, dest });
+          });
+        }
       }
-    }
-    const dead: string[] = [];
-    const capacityBytes = 2 * largeBytes;
-    const directories = ["disk-a", "disk-b"].map((name) => ({ path: `${cluster.directory}/${name}`, capacityBytes }));
-    const worker = await cluster.addWorker("w1", { ...quick, directories, links: new LinksOfDeadDisk() });
-    const model = addModel(cluster, "/models/org/large");
-    const files = new Map(model.files);
-    for (const name of ["2.safetensors", "3.safetensors"])
-      files.set(name, cluster.addFile(sizeBytes, { path: `/models/org/large/${name}` }).file);
-    await load(cluster, worker, { ...model, files });
-    const catalogue = new Catalogue();
-    catalogue.models.push({ ...model, files });
-    worker.showModels(catalogue);
-    const failed = () => worker.cache.directories.filter(({ state }) => state === "failed");
-    await cluster.until("a disk has failed", () => failed().length > 0);
-    assert.deepEqual(
-      failed().map(({ path }) => dead[0]?.startsWith(path)),
-      [true],
-    );
+      const dead: string[] = [];
+      const capacityBytes = 2 * largeBytes;
+      const directories = ["disk-a", "disk-b"].map((name) => ({ path: `${cluster.directory}/${name}`, capacityBytes }));
+      const worker = await cluster.addWorker("w1", { ...quick, directories, links: new LinksOfDeadDisk() });
+      const model = addModel(cluster, "/models/org/large");
+      const files = new Map(model.files);
+      for (const name of ["2.safetensors", "3.safetensors"])
+        files.set(name, cluster.addFile(sizeBytes, { path: `/models/org/large/${name}` }).file);
+      await load(cluster, worker, { ...model, files });
+      const catalogue = new Catalogue();
+      catalogue.models.push({ ...model, files });
+      worker.showModels(catalogue);
+      const failed = () => worker.cache.directories.filter(({ state }) => state === "failed");
+      await cluster.until("a disk has failed", () => failed().length > 0);
+      assert.deepEqual(
+        failed().map(({ path }) => dead[0]?.startsWith(path)),
+        [true],
+      );
+    });
   });
-});
+}
 
 test("a model that is larger than one disk is still one directory, complete or absent", async () => {
   await withCluster(async (cluster) => {

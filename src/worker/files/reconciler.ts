@@ -423,9 +423,10 @@ export class Reconciler {
 
   #fail(directory: CacheDirectory, subject: string, problem: string, error: unknown): void {
     if (errnoOf(error) === "EIO" || errnoOf(error) === "EROFS") {
-      // A tree may have files on other drives. The target of a symbolic link is only text.
+      // A tree may have files on other drives. The target of a symbolic link is only text, and a hard link fails
+      // with EROFS only for its destination.
       const { syscall, path, dest } = error as Partial<Readonly<Record<"syscall" | "path" | "dest", string>>>;
-      const used = syscall === "symlink" ? dest : path;
+      const used = syscall === "symlink" || errnoOf(error) === "EROFS" ? (dest ?? path) : path;
       const hasIt = (each: CacheDirectory): boolean =>
         [each.versionsPath, `${each.path}/files`].some((folder) => used?.startsWith(`${folder}/`));
       (this.#deps.cache.directories.find(hasIt) ?? directory).fail(error);
