@@ -179,6 +179,15 @@ export class AliasStore {
     const remedy = "change it there, and every site follows. This site can only pause it or roll it back";
     throw new HeadpondError("denied", `${path} is managed by this site's home: ${remedy}`);
   }
+
+  /** Throws `denied` if every alias of this name in these directories would be `isManaged`. */
+  requireOwnIn(directories: readonly Path[], name: string): void {
+    const isOwn = (state: StoredName): boolean =>
+      state.name === name && state.serving !== undefined && state.isFromHome !== true;
+    if (directories.some((path) => !this.#home.covers(path) || this.names.index.near(path).some(isOwn))) return;
+    const remedy = "leave out --alias, or set this policy at home";
+    throw new HeadpondError("denied", `this site's home sets the aliases in ${directories[0]}: ${remedy}`);
+  }
 }
 
 export function absent(path: Path): HeadpondError {

@@ -130,6 +130,7 @@ export class PolicyService {
     if (policy.owner === homeOwner) {
       throw new HeadpondError("invalid", `the owner ${homeOwner} is reserved for policies from home: choose another`);
     }
+    this.#requireMovableAlias(name, policy);
     await this.#fixGates(policies.get(name));
     const patched = ifVersion === undefined ? undefined : policies.get(name);
     return policies.set(name, this.#withTeam(policy, context, patched), this.#deps.access.nameOf(context), ifVersion);
@@ -144,6 +145,17 @@ export class PolicyService {
     const names = policies.rules.all().flatMap(({ policy }) => (this.#deniedPath(policy, context) ? [] : policy.name));
     const known = names.length > problemsMax ? "see headpond policy ls" : `there are ${names.join(", ") || "none"}`;
     throw new HeadpondError("not-found", `there is no policy ${name}: ${known}`);
+  }
+
+  #requireMovableAlias(name: string, policy: Policy): void {
+    const { aliases, leadership, rollouts } = this.#deps;
+    if (policy.alias === undefined) return;
+    const { patterns } = rollouts.policies.ruleOf(rollouts.policies.draft(name, policy, ""));
+    const directories = patterns.flatMap(({ base }) => [
+      base,
+      ...leadership.mountsWithin(base).map(({ path }) => path),
+    ]);
+    aliases.requireOwnIn(directories, policy.alias);
   }
 
   /** A rollout that a leader of 0.9.0 has started gets its gates in the first pass, which a change may precede. */
@@ -171,6 +183,7 @@ export class PolicyService {
     if (given !== undefined) {
       const { name, ...policy } = given;
       requireOwn(policies.get(name));
+      this.#requireMovableAlias(name, policy);
       changed.push(
         policies.ruleOf(policies.draft(name, this.#withTeam(policy, context), this.#deps.access.nameOf(context))),
       );

@@ -93,6 +93,19 @@ describe("sites that follow a home", () => {
     await assert.rejects(client.call(methods.removeAlias, { path: `${chat}@prod` }), refusal);
   });
 
+  it("refuses a site's policy whose alias only home could move", async () => {
+    const { client } = eu.master;
+    const refusal = { code: "denied", message: /home sets the aliases/ };
+    for (const match of [[chat], [`${chat}*`]]) {
+      const policy = { name: "own", match, alias: "local" };
+      await assert.rejects(client.call(methods.planPolicies, { policy }), refusal);
+      await assert.rejects(client.call(methods.setPolicy, policy), refusal);
+    }
+    await client.call(methods.setPolicy, { name: "own", match: [chat] });
+    await client.call(methods.setPolicy, { name: "own", match: ["/local/*"], alias: "local" });
+    await client.call(methods.removePolicy, { name: "own" });
+  });
+
   it("holds the alias everywhere while a site is cut off, also under a new leader, and says why", async () => {
     cut.add("us");
     put(`${chat}/v2`);
