@@ -4,7 +4,7 @@
  */
 
 import { AdaptiveConcurrency } from "../../base/adaptive-concurrency.ts";
-import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, isHeadpondError, isMissingFile } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex } from "../../base/ids.ts";
 import { MiB } from "../../base/units.ts";
@@ -125,7 +125,14 @@ export class Reader {
         if (outcome === "sent") return;
         mustPass = true;
       } catch (error) {
-        const directoryFailed = isHeadpondError(error, "unavailable") && file.isGone;
+        const isUnavailable = isHeadpondError(error, "unavailable");
+        const wasEmptied = isUnavailable && isMissingFile(error.cause) && !file.isGone && !file.isPassThrough;
+        // The client would continue on another worker, which does not know the unverified bytes that it has received.
+        if (wasEmptied && !isWhole && !guard.isVerified(file)) {
+          mustPass = true;
+          continue;
+        }
+        const directoryFailed = isUnavailable && file.isGone;
         // The digest check of another copy would not cover the bytes that were already sent.
         const isChecked = descriptor.digest !== undefined && isWhole;
         if (!directoryFailed || reopens >= reopensMax || (isChecked && at > position))

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { rmSync } from "node:fs";
 import { test } from "node:test";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { JobId } from "../../base/ids.ts";
@@ -129,6 +130,23 @@ test("a reader that got damaged bytes cannot finish on another worker, nor can a
     assert.deepEqual(await read(second, file, "handle:new", 1), block(1));
   });
 });
+
+for (const readFirst of [2, blocks - 1]) {
+  test(`a reader of ranges stays on its worker if the cache is emptied after ${readFirst} blocks`, async () => {
+    for (const times of [0, 1]) {
+      await withCluster(async (cluster) => {
+        const worker = await cluster.addWorker("w1");
+        const { file, bytes } = damagedOnce(cluster, times);
+        await read(worker, file, "host:a", 0, readFirst);
+        rmSync(`${cluster.directory}/w1/versions`, { recursive: true });
+        // After `unavailable`, a client would finish on another worker, and keep the damaged block.
+        const rest = read(worker, file, "host:a", readFirst, blocks - readFirst);
+        if (times === 0) assert.ok((await rest).equals(bytes.subarray(readFirst * testBlockBytes)));
+        else await assert.rejects(rest, refused);
+      });
+    }
+  });
+}
 
 /** A file that fits on neither worker. `peer` has cached the damaged block. */
 async function withDamagedShare(cluster: TestCluster) {
