@@ -499,3 +499,61 @@ describe("sites that follow a home", () => {
     assert.equal(await commitAt(us, chat, "prod"), commit);
   });
 });
+
+describe("a site's policy with an alias below home's paths", () => {
+  const policy = { name: "own", to: "all", alias: "local" };
+  const refusal = { code: "denied", message: /home sets the aliases/ };
+  const start = async (t: TestContext, cut = new Set<string>()) => {
+    const fleet = await FollowingFleet.start([{ name: "eu", paths: ["/models" as Path] }], cut);
+    t.after(() => fleet.close());
+    const site = await fleet.startSite("eu", "/models");
+    const { client } = site.master;
+    const plan = (pattern: string) => client.call(methods.planPolicies, { policy: { ...policy, match: [pattern] } });
+    const isRefused = (pattern: string) =>
+      plan(pattern).then(
+        () => false,
+        (error: Error) => refusal.message.test(error.message),
+      );
+    return {
+      home: fleet.home,
+      site,
+      joined: () => site.until("home's paths are reserved", () => isRefused("/models/acme/other")),
+      /** Sets the policy, and waits until it has moved the alias. */
+      moves: async (pattern: string, model: string, version: string): Promise<void> => {
+        await plan(pattern);
+        await client.call(methods.setPolicy, { ...policy, match: [pattern] });
+        await site.until(`local is ${version}`, async () => {
+          const { aliases } = await client.call(methods.aliases, {});
+          return aliases.find(({ path }) => path === `${model}@local`)?.target.path === `${model}/${version}`;
+        });
+      },
+    };
+  };
+
+  it("moves an alias from before the cluster joined, and no other", async (t) => {
+    const cut = new Set(["eu"]);
+    const { home, site, joined, moves } = await start(t, cut);
+    const { client } = site.master;
+    for (const [i, version] of ["v1", "v2"].entries()) {
+      home.put(`${chat}/${version}/config.json`, "{}");
+      home.put(`${chat}/${version}/model.safetensors`, safetensors([1000 + i]));
+    }
+    await client.call(methods.setAlias, { path: `${chat}@local`, target: `${chat}/v1` });
+    cut.clear();
+    await joined();
+    await assert.rejects(client.call(methods.setPolicy, { ...policy, match: [chat], alias: "prod" }), refusal);
+    await moves(chat, chat, "v2");
+  });
+
+  it("moves an alias in the site's own mount below the pattern", async (t) => {
+    const { site, joined, moves } = await start(t);
+    const model = "/models/own/chat";
+    await joined();
+    await assert.rejects(site.master.client.call(methods.setPolicy, { ...policy, match: ["/models/*/chat"] }), refusal);
+    await using client = connect({ masters: site.masters, clock: site.master.clock });
+    await client.mount("/models/own", "workers://", { options: { copies: "1" } });
+    await client.write(`${model}/v1/config.json`, Buffer.from("{}"));
+    await client.write(`${model}/v1/model.safetensors`, safetensors([1000]));
+    await moves("/models/*/chat", model, "v1");
+  });
+});
