@@ -42,15 +42,16 @@ export async function unpackRelease(commit: string, directory: string): Promise<
   await symlink(await installPackages(directory), join(directory, "node_modules"));
 }
 
-/** Unpacks the release once. Returns its directory, and the Node that it has pinned. */
+/** Unpacks the release once. Returns its directory and its Node: releases before 0.14.0 have one among their packages. */
 export async function releaseSources(commit: string): Promise<{ directory: string; node: string }> {
   const directory = join(cacheDirectory, "release-sources", commit);
   await madeIn(directory, () => unpackRelease(commit, directory));
-  return { directory, node: join(directory, "node_modules/node/bin/node") };
+  const pinned = join(directory, "node_modules/node/bin/node");
+  return { directory, node: existsSync(pinned) ? pinned : process.execPath };
 }
 
 /** Builds the release once, with its own build script, and returns the options with which `startRole` runs it. */
-export async function buildRelease(commit: string, givenNode?: string): Promise<StartOptions> {
+export async function buildRelease(commit: string): Promise<StartOptions> {
   const { directory, node } = await releaseSources(commit);
   const built = join(directory, "built");
   await madeIn(built, async () => {
@@ -60,7 +61,7 @@ export async function buildRelease(commit: string, givenNode?: string): Promise<
     await run(node, ["--input-type=module", "--eval", build, ...args], { cwd: directory });
   });
   // Replaces the first two words of the command line: `node PROGRAM ARGS`.
-  return { prefix: ["bash", "-c", 'exec "$0" "$1" "${@:4}"', givenNode ?? node, join(built, "bin", "headpond")] };
+  return { prefix: ["bash", "-c", 'exec "$0" "$1" "${@:4}"', node, join(built, "bin", "headpond")] };
 }
 
 /** Releases that lock the same versions share one `node_modules`, whose path this returns. */

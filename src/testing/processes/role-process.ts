@@ -46,7 +46,9 @@ export class ServerProcess {
     this.child.stderr?.on("data", (chunk: Buffer) => {
       this.#log = (this.#log + chunk.toString()).slice(-logTailBytes);
     });
-    this.child.on("error", () => {});
+    this.child.on("error", (error) => {
+      this.#log += `${error.message}\n`;
+    });
   }
 
   get pid(): number {

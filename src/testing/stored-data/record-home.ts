@@ -12,6 +12,7 @@ import { present } from "../../base/assert.ts";
 import { defined } from "../../base/defined.ts";
 import type { HeadpondError } from "../../base/errors.ts";
 import type { ClusterId } from "../../base/ids.ts";
+import { noEngines } from "../../base/models/engine-counts.ts";
 import type { Path } from "../../base/path.ts";
 import { KiB, MiB } from "../../base/units.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
@@ -257,7 +258,9 @@ async function addRollouts(stage: Stage): Promise<void> {
   await rollOut(stage, "finishing", 1);
   const { commit } = await home.revision(`${models}/finishing/v1`);
   const row = { workload: "Deployment/ml/chat", model: `${models}/finishing` as Path, alias: "prod", commit };
-  await home.reportWorkloads({ rows: [{ ...row, state: "available", wantedPods: 1, readyPods: 1, otherPods: 0 }] });
+  const engines = program.release.isAtLeast("0.11.0") && { engines: { ...noEngines, ready: 1 } };
+  const pods = { wantedPods: 1, readyPods: 1, otherPods: 0, ...engines };
+  await home.reportWorkloads({ rows: [{ ...row, state: "available", ...pods }] });
   await publish(stage, "finishing", 2);
   await serves(stage, "finishing", 2);
 }
