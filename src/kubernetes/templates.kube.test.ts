@@ -11,7 +11,7 @@ import { parseDeclaredState } from "../base/declared-state.ts";
 import { readTraceSettings } from "../io/tracing/settings.ts";
 import { chartDirectory, type Values } from "../testing/kubernetes/release.ts";
 import { installTools, run, toolsDirectory, whyNoCluster } from "../testing/kubernetes/scripts.ts";
-import { buildRelease, lastRelease } from "../testing/processes/earlier-release.ts";
+import { buildRelease, oldestSupported } from "../testing/processes/earlier-release.ts";
 
 type Rendered = V1ConfigMap & { readonly spec?: { readonly template?: { readonly spec: V1PodSpec } } };
 
@@ -253,9 +253,11 @@ describe("the chart's templates", { skip: whyNoCluster() }, () => {
     );
   });
 
-  const last = lastRelease();
-  test(`hold masters and controller at ${last.release} with options that it knows`, { skip: last.skip }, async () => {
-    const [shell = "", ...prefix] = (await buildRelease(last.commit)).prefix ?? [];
+  const oldest = oldestSupported();
+  test(`hold masters and controller at ${oldest.release} with options that it knows`, {
+    skip: oldest.skip,
+  }, async () => {
+    const [shell = "", ...prefix] = (await buildRelease(oldest.commit)).prefix ?? [];
     const { compared } = await render({ masters: { imageTag: "old" }, controller: { followAliases: true } });
     const containers = compared.flatMap(({ spec }) => spec?.template?.spec.containers ?? []);
     const held = containers.filter(({ image }) => image?.endsWith(":old"));

@@ -1,4 +1,4 @@
-/** The manual's Helm upgrade from the last release's chart and image, under workloads that follow an alias. */
+/** The manual's Helm upgrade from the oldest release's chart and image, under workloads that follow an alias. */
 
 import assert from "node:assert/strict";
 import { join } from "node:path";
@@ -8,17 +8,17 @@ import { followingTemplate, installFollowing } from "../testing/kubernetes/follo
 import { GroupOperator, groupSetKind, groupSetValues, installKind } from "../testing/kubernetes/group-operator.ts";
 import { releaseName } from "../testing/kubernetes/release.ts";
 import { whyNoCluster } from "../testing/kubernetes/scripts.ts";
-import { lastRelease, unpackRelease } from "../testing/processes/earlier-release.ts";
+import { oldestSupported, unpackRelease } from "../testing/processes/earlier-release.ts";
 import { releaseOnly } from "../testing/release-check.ts";
 
-const last = lastRelease();
+const oldest = oldestSupported();
 
-test(`the Helm upgrade from ${last.release} restarts no pod, and keeps each group on one version`, {
-  skip: whyNoCluster() ?? (releaseOnly || last.skip),
+test(`the Helm upgrade from ${oldest.release} restarts no pod, and keeps each group on one version`, {
+  skip: whyNoCluster() ?? (releaseOnly || oldest.skip),
 }, async (t) => {
   const cluster = await openCluster();
-  const sources = join(cluster.directory, "last-release");
-  await unpackRelease(last.commit, sources);
+  const sources = join(cluster.directory, "old-release");
+  await unpackRelease(oldest.commit, sources);
   const earlier = { chart: join(sources, "deploy/helm/headpond"), tag: await cluster.addImage(sources) };
   await cluster.kubectl("delete", "crd", ...groupSetValues.workloadKinds, "--ignore-not-found");
   const { release, publish, untilRead } = await installFollowing(cluster, groupSetValues, earlier);

@@ -1,4 +1,4 @@
-/** Workers of the last release, taken from the repository's history, load together with today's, and leave usable caches. */
+/** Workers of the oldest supported release load together with today's, and leave usable caches. */
 
 import assert from "node:assert/strict";
 import { mkdtemp, rm } from "node:fs/promises";
@@ -9,13 +9,13 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { Random } from "../base/random.ts";
 import { MiB } from "../base/units.ts";
 import { connect } from "../client/connect.ts";
-import { buildRelease, lastRelease } from "./processes/earlier-release.ts";
+import { buildRelease, oldestSupported } from "./processes/earlier-release.ts";
 import { FaultOrigin } from "./processes/fault-origin.ts";
 import { freePorts, type StartedRole, startConfiguredRole } from "./processes/role-process.ts";
 
 const content = Buffer.from(new Random(21).bytes(160 * MiB + 777));
 
-const { release, commit, skip } = lastRelease();
+const { release, commit, skip } = oldestSupported();
 
 test(`workers of ${release} load with new ones, and their caches open whole`, {
   skip,

@@ -1,5 +1,5 @@
 /**
- * The upgrade and the rollback of docs/operations/upgrade.md, from the last release: a home with three masters and two
+ * The upgrade and the rollback of docs/operations/upgrade.md, from the oldest release: a home with three masters and two
  * workers, and its site. A client writes throughout, and versions are rolled out to the site during the restarts.
  */
 
@@ -19,7 +19,7 @@ import { connect, type HeadpondClient, type ReadOptions } from "../client/connec
 import { digestHex } from "../io/hash/hash.ts";
 import { issue, makeAuthority } from "../io/tls/authority.ts";
 import { writeModel } from "./processes/cluster.ts";
-import { buildRelease, lastRelease } from "./processes/earlier-release.ts";
+import { buildRelease, oldestSupported } from "./processes/earlier-release.ts";
 import { chat, filesOfVersion, serves } from "./processes/home-and-sites.ts";
 import {
   freePorts,
@@ -35,10 +35,10 @@ import { polling } from "./until.ts";
 
 const waiting = { timeoutMs: 60_000, intervalMs: 100 };
 const until = polling(waiting);
-const { release, commit, skip } = lastRelease();
+const { release, commit, skip } = oldestSupported();
 const timeout = 600_000;
 
-/** A master or a worker, which starts on the last release. */
+/** A master or a worker, which starts on the earlier release. */
 class Node implements AsyncDisposable {
   readonly id: string;
   readonly #start: (isUpgraded: boolean) => Promise<ServerProcess>;

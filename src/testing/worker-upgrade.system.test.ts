@@ -9,12 +9,12 @@ import { MiB } from "../base/units.ts";
 import { connect } from "../client/connect.ts";
 import { MappingEngine } from "./integrity/mapping-engine.ts";
 import { type TestCluster, withCluster, writeModel } from "./processes/cluster.ts";
-import { buildRelease, lastRelease } from "./processes/earlier-release.ts";
+import { buildRelease, oldestSupported } from "./processes/earlier-release.ts";
 import { untilRegistered } from "./processes/registration.ts";
 import { polling } from "./until.ts";
 
 const until = polling({ timeoutMs: 60_000, intervalMs: 50 });
-const { release, commit, skip } = lastRelease();
+const { release, commit, skip } = oldestSupported();
 
 test(`engines keep their files and leases while a worker of ${release} is upgraded and downgraded`, {
   skip,

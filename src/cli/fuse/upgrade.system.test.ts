@@ -4,10 +4,10 @@ import { MiB } from "../../base/units.ts";
 import { readerInContainer, readSteadily } from "../../testing/fuse/container.ts";
 import { whyNoFuse } from "../../testing/fuse/mount-namespace.ts";
 import { MountStage, until } from "../../testing/fuse/mount-stage.ts";
-import { buildRelease, lastRelease } from "../../testing/processes/earlier-release.ts";
+import { buildRelease, oldestSupported } from "../../testing/processes/earlier-release.ts";
 import { releaseOnly } from "../../testing/release-check.ts";
 
-const { release, commit, skip } = lastRelease();
+const { release, commit, skip } = oldestSupported();
 const options = { skip: releaseOnly || whyNoFuse() || skip, timeout: 600_000 };
 
 test(

@@ -8,7 +8,7 @@ import { test } from "node:test";
 import { KiB, MiB } from "../../base/units.ts";
 import { DrivesNode, type ModelBytes, modelIn, until } from "../kubernetes/drives-node.ts";
 import { checkVolumes } from "../kubernetes/volume-soak.ts";
-import { buildRelease, lastRelease } from "../processes/earlier-release.ts";
+import { buildRelease, oldestSupported } from "../processes/earlier-release.ts";
 import { whyNoMounts } from "../processes/small-disk.ts";
 import { releaseOnly } from "../release-check.ts";
 import { testSeed } from "../seed.ts";
@@ -84,7 +84,7 @@ test("a model that is larger than a drive takes one mount", options, async (t) =
   });
 });
 
-const earlier = lastRelease();
+const earlier = oldestSupported();
 test(`a new driver leaves the mounts of ${earlier.release} alone, and mounts a model that its worker has spread`, {
   ...options,
   skip: options.skip || releaseOnly || earlier.skip,

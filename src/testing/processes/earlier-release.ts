@@ -7,6 +7,7 @@ import { join, relative } from "node:path";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 import { present } from "../../base/assert.ts";
+import { oldestRelease } from "../../base/releases.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { cacheDirectory, madeOnce } from "./made-once.ts";
 import type { StartOptions } from "./role-process.ts";
@@ -21,10 +22,10 @@ export function releaseCommits(): Record<string, string> {
   return JSON.parse(readFileSync(new URL("releases.json", import.meta.url), "utf8")) as Record<string, string>;
 }
 
-/** The only one that runs beside this checkout. */
-export function lastRelease(): { release: string; commit: string; skip: string | false } {
-  const [release, commit] = present(Object.entries(releaseCommits()).at(-1), "a release is listed");
-  return { release, commit, skip: whyNoRelease(commit) };
+/** The oldest one that runs beside this checkout, and so the one that differs most from it. */
+export function oldestSupported(): { release: string; commit: string; skip: string | false } {
+  const commit = present(releaseCommits()[oldestRelease], `${oldestRelease} is listed`);
+  return { release: oldestRelease, commit, skip: whyNoRelease(commit) };
 }
 
 /** The reason to skip a test, or false. */
